@@ -16,7 +16,7 @@ import type * as kit from "@bq/core/transport";
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
 
-/** Wraps `inner` using only the interface of release 0.1.0 (commit 8c402c9). */
+/** Wraps `inner` using only the interface of release 0.1.0. */
 function wrapper(inner: kit.Transport, change: Partial<Subscription> = {}): Transport {
   const { brokerCount: _, ...policy } = inner.policy;
   return {
@@ -44,7 +44,7 @@ function wrapper(inner: kit.Transport, change: Partial<Subscription> = {}): Tran
   };
 }
 
-testTransport(test, "a wrapper of 8c402c9", () => {
+testTransport(test, "a wrapper written for 0.1.0", () => {
   const store = new MemoryStore();
   return {
     transport: (options) => wrapper(memory({ store, ...options })),

@@ -1,7 +1,7 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * A program written against the release 8c402c9. Never adapt it to a change of the library.
- * `docs/upgrading.md` lists what it leaves out: the questions that 93a73a3 answers differently.
+ * A program written against release 0.1.0. Never adapt it to a change of the library.
+ * It leaves out the behaviour that 0.2.0 changed.
  *
  * @module
  * @level short
@@ -133,7 +133,7 @@ check(
     }),
 );
 
-/** A user's own transport over arrays, to the interface of 8c402c9. */
+/** A user's own transport over arrays, to the interface of 0.1.0. */
 function ownTransport(retryDelay: object = { kind: "native" }) {
   const queues = new Map<string, Uint8Array[]>();
   const of = (queue: string) => queues.get(queue) ?? queues.set(queue, []).get(queue)!;

@@ -1,5 +1,5 @@
 /**
- * A program that names the types of the release 8c402c9. `deno check` is half of this test.
+ * A program that names the types of release 0.1.0. `deno check` is half of this test.
  *
  * @module
  * @level short

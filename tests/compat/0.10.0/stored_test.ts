@@ -1,7 +1,8 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * Reads what the release b0a816f stored and f99c15b did not: retried jobs, with the field `retried`, their timers and their dead
- * letters. Some retries were killed half way. The three data files are frozen: never generate them again. Each time in them lies in 2200.
+ * Reads what release 0.10.0 stored and 0.9.0 did not: retried jobs, with the field `retried`, their
+ * timers and their dead letters. Some retries were killed half way. The three data files are
+ * frozen: never generate them again. Each time in them lies in 2200.
  *
  * @module
  * @level short
@@ -64,7 +65,7 @@ const STORES: Record<string, () => Companion> = {
 };
 
 for (const [name, companionOf] of Object.entries(STORES)) {
-  test(`what b0a816f stored opens whole: retried jobs in ${name}`, async () => {
+  test(`what 0.10.0 stored opens whole: retried jobs in ${name}`, async () => {
     const companion = companionOf();
     // Five minutes later, so that each timer which a killed retry has left is due.
     const aheadMs = THEN + 300_000 - Date.now(),

@@ -1,7 +1,8 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * A program written against what the release ec2fece added to the API and to the command `bq`. Never adapt it to a change of the
- * library. More keys in a result are allowed, and wording is not compared.
+ * A program written against what release 0.11.0 added to the API and to the command `bq`. Never
+ * adapt it to a change of the library. More keys in a result are allowed, and wording is not
+ * compared.
  *
  * @module
  * @level short

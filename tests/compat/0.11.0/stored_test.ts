@@ -1,7 +1,8 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * Reads what the release ec2fece stored and b0a816f did not: a job's `cause`, a record with `keepFailedMs`, and erased
- * records. The three data files are frozen: never generate them again. Each time in them lies in 2200.
+ * Reads what release 0.11.0 stored and 0.10.0 did not: a job's `cause`, a record with
+ * `keepFailedMs`, and erased records. The three data files are frozen: never generate them again.
+ * Each time in them lies in 2200.
  *
  * @module
  * @level short
@@ -65,7 +66,7 @@ const STORES: Record<string, () => Companion> = {
 };
 
 for (const [name, companionOf] of Object.entries(STORES)) {
-  test(`what ec2fece stored opens whole: causes and erased jobs in ${name}`, async () => {
+  test(`what 0.11.0 stored opens whole: causes and erased jobs in ${name}`, async () => {
     const companion = companionOf();
     let aheadMs = THEN + DAY - Date.now();
     const clock = { ...systemClock, now: () => Date.now() + aheadMs }, ran: string[] = [];

@@ -1,5 +1,5 @@
 /**
- * A program written against the release 93a73a3. Never adapt it to a change of the library.
+ * A program written against release 0.2.0. Never adapt it to a change of the library.
  *
  * @module
  * @level short
@@ -233,7 +233,7 @@ check("run, health, stop, shutdownSignal", () =>
     dispose();
   }));
 
-/** A user's own transport over arrays, to the interface of 93a73a3. */
+/** A user's own transport over arrays, to the interface of 0.2.0. */
 function ownTransport(settled: string[] = [], away = false): Transport {
   const queues = new Map<string, Uint8Array[]>();
   const of = (queue: string) => queues.get(queue) ?? queues.set(queue, []).get(queue)!;
@@ -643,7 +643,7 @@ for (const [name, make] of Object.entries(TRANSPORTS)) {
   });
 }
 
-// ---- Where 8c402c9 answered otherwise
+// ---- Where 0.1.0 answered otherwise
 check("event unknown_urn", () =>
   app({ onUnknownUrn: "delete" }, async (bq, events) => {
     await bq.publish("urn:babel:nobody:listens", {});

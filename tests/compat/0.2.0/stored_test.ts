@@ -1,6 +1,6 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * Reads what the release 93a73a3 stored: outbox rows, idempotency marks, Redis queues of both
+ * Reads what release 0.2.0 stored: outbox rows, idempotency marks, Redis queues of both
  * layouts, encrypted fields and a signed replay marker. The three data files are frozen: never
  * generate them again. Each time in them lies in 2016 or after 2200.
  *
@@ -131,7 +131,7 @@ async function marks(name: string, store: any, over: string[]) {
   await bq.close();
 }
 
-test("the tables of 93a73a3 open on SQLite", async () => {
+test("the tables of 0.2.0 open on SQLite", async () => {
   const db = new DatabaseSync(":memory:");
   db.exec(file("sqlite.sql"));
   await outboxRows("sqlite", sqliteStore(db), db, file("sqlite.sql"));
@@ -139,7 +139,7 @@ test("the tables of 93a73a3 open on SQLite", async () => {
   db.close();
 });
 
-test("the tables of 93a73a3 open on PostgreSQL", async () => {
+test("the tables of 0.2.0 open on PostgreSQL", async () => {
   const database = await startSql("postgres", { own: true });
   const sql = postgres(database.url, { onnotice: () => {} });
   try {
@@ -154,7 +154,7 @@ test("the tables of 93a73a3 open on PostgreSQL", async () => {
 
 /** Registers a test on a server of its own that holds the frozen keys. */
 function onRedis(what: string, work: (url: string, client: Redis) => Promise<void>) {
-  test(`Redis data of 93a73a3 opens: ${what}`, async () => {
+  test(`Redis data of 0.2.0 opens: ${what}`, async () => {
     const server = await startRedis({ own: true });
     const client = new Redis(server.url);
     try {

@@ -1,6 +1,6 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * A program written against what the release 7558745 added to the API and to the command `bq`. Never
+ * A program written against what release 0.3.0 added to the API and to the command `bq`. Never
  * adapt it to a change of the library. More keys in a result are allowed.
  *
  * @module

@@ -1,9 +1,9 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * Reads what the release 7558745 stored and 93a73a3 did not: the files of `bq export` and `dlq drop --keep`,
- * rate limits, the row that extends a claim, newly encrypted members, the outbox on MySQL, a Kafka retry and
- * RabbitMQ's delay queues. The five data files are frozen: never generate them again. Each time in them lies in
- * 2016 or after 2200.
+ * Reads what release 0.3.0 stored and 0.2.0 did not: the files of `bq export` and
+ * `dlq drop --keep`, rate limits, the row that extends a claim, newly encrypted members, the outbox
+ * on MySQL, a Kafka retry and RabbitMQ's delay queues. The five data files are frozen: never
+ * generate them again. Each time in them lies in 2016 or after 2200.
  *
  * @module
  * @level short
@@ -47,7 +47,7 @@ const quiet = { deadLetter: true, maxAttempts: 5, shutdownTimeoutMs: 5_000, onEv
 const same = (what: string, got: unknown, wanted: unknown) =>
   assert.deepEqual({ [what]: structuredClone(got) }, { [what]: wanted });
 const part = (what: string, work: () => Promise<void>, ignore = false) =>
-  test(`what 7558745 stored opens whole: ${what}`, work, {
+  test(`what 0.3.0 stored opens whole: ${what}`, work, {
     sanitize: false,
     ignore,
     timeoutMs: 300_000,

@@ -1,9 +1,10 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * Reads what the release 71321f0 stored and 7558745 did not: a companion in Redis, SQLite, PostgreSQL and MariaDB,
- * the marks of crashes on Redis, a record with a stack, and `dlq drop --keep` with the native properties of four
- * brokers. The five data files are frozen: never generate them again. Each time in them lies in 2016, 2300 or 2400.
- * The tests share the stores, and run in the order of this file.
+ * Reads what release 0.4.0 stored and 0.3.0 did not: a companion in Redis, SQLite, PostgreSQL and
+ * MariaDB, the marks of crashes on Redis, a record with a stack, and `dlq drop --keep` with the
+ * native properties of four brokers. The five data files are frozen: never generate them again.
+ * Each time in them lies in 2016, 2300 or 2400. The tests share the stores, and run in the order of
+ * this file.
  *
  * @module
  */
@@ -138,7 +139,7 @@ const OWN = { own: true }, noRedis = await brokers.absentRedis(OWN);
 const same = (what: string, got: unknown, wanted: unknown) =>
   assert.deepEqual({ [what]: structuredClone(got) }, { [what]: wanted });
 const part = (what: string, work: () => Promise<unknown>, ignore = false) =>
-  test(`what 71321f0 stored opens whole: ${what}`, async () => void await work(), {
+  test(`what 0.4.0 stored opens whole: ${what}`, async () => void await work(), {
     sanitize: false,
     ignore: ignore || noRedis,
     timeoutMs: 300_000,

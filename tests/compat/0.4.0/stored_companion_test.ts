@@ -1,5 +1,5 @@
 /**
- * The names that a companion of the release 71321f0 gives on each broker, and the bytes of a timer.
+ * The names that a companion of release 0.4.0 gives on each broker, and the bytes of a timer.
  * `stored_companion.json` is frozen: never generate it again. The stores are in `stored.ts`.
  *
  * @module

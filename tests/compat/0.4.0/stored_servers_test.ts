@@ -1,5 +1,5 @@
 /**
- * What the release 71321f0 stored opens whole: on PostgreSQL, MariaDB, RabbitMQ, Kafka, Artemis and SQS.
+ * What release 0.4.0 stored opens whole: on PostgreSQL, MariaDB, RabbitMQ, Kafka, Artemis and SQS.
  *
  * @module
  * @level long

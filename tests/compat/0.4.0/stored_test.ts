@@ -1,5 +1,5 @@
 /**
- * What the release 71321f0 stored opens whole: on Redis and SQLite.
+ * What release 0.4.0 stored opens whole: on Redis and SQLite.
  *
  * @module
  * @level short

@@ -1,7 +1,8 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * A program written against what the release 2e75915 added to the API and to the command `bq`. Never
- * adapt it to a change of the library. More keys in a result are allowed, and no wording is compared.
+ * A program written against what release 0.5.0 added to the API and to the command `bq`. Never
+ * adapt it to a change of the library. More keys in a result are allowed, and no wording is
+ * compared.
  *
  * @module
  * @level short

@@ -1,10 +1,11 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * Reads what the release 2e75915 stored and 71321f0 did not. In a companion: schedules, versions of cancelable
- * messages with their retries, parked timers, due times, who has paused, and shared counts of crashes. Also idempotency
- * marks of versions, the marks of shared crashes on Redis, and `timers export`. The four data files are frozen: never
- * generate them again. Each time in them lies in 2016 or 2200. The tests share the stores, and run in order.
- * PostgreSQL and RabbitMQ belong to the long run.
+ * Reads what release 0.5.0 stored and 0.4.0 did not. In a companion: schedules, versions of
+ * cancelable messages with their retries, parked timers, due times, who has paused, and shared
+ * counts of crashes. Also idempotency marks of versions, the marks of shared crashes on Redis, and
+ * `timers export`. The four data files are frozen: never generate them again. Each time in them
+ * lies in 2016 or 2200. The tests share the stores, and run in order. PostgreSQL and RabbitMQ
+ * belong to the long run.
  *
  * @module
  * @level short
@@ -58,7 +59,7 @@ const OWN = { own: true },
 const same = (what: string, got: unknown, wanted: unknown) =>
   assert.deepEqual({ [what]: structuredClone(got) }, { [what]: wanted });
 const part = (what: string, work: () => Promise<unknown>, ignore = noRedis) =>
-  test(`what 2e75915 stored opens whole: ${what}`, async () => void await work(), {
+  test(`what 0.5.0 stored opens whole: ${what}`, async () => void await work(), {
     sanitize: false,
     ignore,
     timeoutMs: 300_000,

@@ -1,10 +1,11 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * Reads what the release bde973d stored and 2e75915 did not. In a companion: schedules with their rule, ticks that name
- * their schedule, last runs and leases of `overlap`, recent runs of a worker, and series of versions with their retries.
- * In the idempotency stores: marks of a batch and of versions, and `bq-waiting:` entries. On Redis: marks of crashes
- * alone, and dead letters with causes. The three data files are frozen: never generate them again. Each time in them lies
- * in 2016 or 2200, or is moved by the age of the files. The tests share the stores, and run in order.
+ * Reads what release 0.6.0 stored and 0.5.0 did not. In a companion: schedules with their rule,
+ * ticks that name their schedule, last runs and leases of `overlap`, recent runs of a worker, and
+ * series of versions with their retries. In the idempotency stores: marks of a batch and of
+ * versions, and `bq-waiting:` entries. On Redis: marks of crashes alone, and dead letters with
+ * causes. The three data files are frozen: never generate them again. Each time in them lies in
+ * 2016 or 2200, or is moved by the age of the files. The tests share the stores, and run in order.
  * PostgreSQL belongs to the long run.
  *
  * @module
@@ -55,7 +56,7 @@ const OWN = { own: true },
 const same = (what: string, got: unknown, wanted: unknown) =>
   assert.deepEqual({ [what]: structuredClone(got) }, { [what]: wanted });
 const part = (what: string, work: () => Promise<unknown>, ignore = noRedis) =>
-  test(`what bde973d stored opens whole: ${what}`, async () => void await work(), {
+  test(`what 0.6.0 stored opens whole: ${what}`, async () => void await work(), {
     sanitize: false,
     ignore,
     timeoutMs: 300_000,

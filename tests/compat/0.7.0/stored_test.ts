@@ -1,9 +1,10 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * Reads what the release 3ea55be stored and bde973d did not. In a companion: the records of jobs in every state, groups in
- * every stage, a worker's rows of URNs, a crash loop, and a tick with its due time. In the stores of rate limits: the pauses
- * of single keys. The three data files are frozen: never generate them again. Each time in them lies in 2200, or is moved
- * by the age of the files. PostgreSQL belongs to the long run.
+ * Reads what release 0.7.0 stored and 0.6.0 did not. In a companion: the records of jobs in every
+ * state, groups in every stage, a worker's rows of URNs, a crash loop, and a tick with its due
+ * time. In the stores of rate limits: the pauses of single keys. The three data files are frozen:
+ * never generate them again. Each time in them lies in 2200, or is moved by the age of the files.
+ * PostgreSQL belongs to the long run.
  *
  * @module
  * @level short
@@ -44,7 +45,7 @@ const OWN = { own: true },
   noPostgres = IS_SHORT_RUN || noRedis || await brokers.absentSql("postgres", OWN);
 const same = (what: string, got: unknown, wanted: unknown) =>
   assert.deepEqual({ [what]: structuredClone(got) }, { [what]: wanted });
-/** The members of a status that 3ea55be5 had, without its id and time. */
+/** The members of a status that 0.7.0 had, without its id and time. */
 const known = (status: any) =>
   status &&
   Object.fromEntries(["state", "attempt", "progress", "result", "error", "parts"].flatMap((name) =>
@@ -86,7 +87,7 @@ const STORES: Record<string, [() => Companion, () => RateLimitStore]> = {
 };
 
 for (const [name, [companion, limitStore]] of Object.entries(STORES)) {
-  test(`what 3ea55be stored opens whole: ${name}`, async () => {
+  test(`what 0.7.0 stored opens whole: ${name}`, async () => {
     const limits = limitStore();
     const store = new MemoryStore(),
       id: Record<string, string> = frozen.ids[name],

@@ -1,7 +1,8 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * A program written against what the release 6a96b4b added to the API and to the command `bq`. Never adapt it to a change of the
- * library. More keys in a result are allowed, and neither wording nor the exact order of turns in a fair queue is compared.
+ * A program written against what release 0.8.0 added to the API and to the command `bq`. Never
+ * adapt it to a change of the library. More keys in a result are allowed, and neither wording nor
+ * the exact order of turns in a fair queue is compared.
  *
  * @module
  * @level short

@@ -1,8 +1,9 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * Reads what the release 6a96b4b stored in a companion and 3ea55be did not: the lines of fair queues, the new fields of jobs'
- * records and of workers' rows, and the spare timers of direct sends. The three data files are frozen: never generate them
- * again. Each time in them lies in 2200. PostgreSQL belongs to the long run.
+ * Reads what release 0.8.0 stored in a companion and 0.7.0 did not: the lines of fair queues, the
+ * new fields of jobs' records and of workers' rows, and the spare timers of direct sends. The three
+ * data files are frozen: never generate them again. Each time in them lies in 2200. PostgreSQL
+ * belongs to the long run.
  *
  * @module
  * @level short
@@ -55,7 +56,7 @@ const same = (what: string, got: unknown, wanted: unknown) =>
 const pick = (from: any, ...names: string[]) =>
   from &&
   Object.fromEntries(names.flatMap((name) => from[name] === undefined ? [] : [[name, from[name]]]));
-/** The members of a status that 6a96b4b3 had, without its id and time. */
+/** The members of a status that 0.8.0 had, without its id and time. */
 const known = (status: any) =>
   pick(
     status &&
@@ -104,7 +105,7 @@ const STORES: Record<string, () => Companion> = {
 };
 
 for (const [name, companion] of Object.entries(STORES)) {
-  test(`what 6a96b4b stored opens whole: ${name}`, async () => {
+  test(`what 0.8.0 stored opens whole: ${name}`, async () => {
     const store = new MemoryStore(),
       moved: Record<"fair" | "claimed", string[]> = frozen.moved[name],
       ran: string[] = [];
@@ -356,7 +357,7 @@ for (const [name, companion] of Object.entries(STORES)) {
   }, { sanitize: false, ignore: name === "postgres" ? noPostgres : noRedis, timeoutMs: 300_000 });
 }
 
-test("what 6a96b4b stored opens whole: a fair queue on Redis", async () => {
+test("what 0.8.0 stored opens whole: a fair queue on Redis", async () => {
   // Redis as both broker and companion: one message is in the list, and the others are in the line.
   const ran: string[] = [],
     bq = new BabelQueue(redis(server.url), {

@@ -1,7 +1,8 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * A program written against what the release f99c15b added to the API and to the command `bq`. Never adapt it to a change of the
- * library. More keys in a result are allowed, and neither wording nor the text of a statement is compared.
+ * A program written against what release 0.9.0 added to the API and to the command `bq`. Never
+ * adapt it to a change of the library. More keys in a result are allowed, and neither wording nor
+ * the text of a statement is compared.
  *
  * @module
  * @level short

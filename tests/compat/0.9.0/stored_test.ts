@@ -1,8 +1,9 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * Reads what the release f99c15b stored and 6a96b4b did not: the time of a job's last cancel, groups without a deadline, the end
- * of a pause, native properties in timers and exports, what was written over HTTP, and the rows of `outbox.statement`. The four
- * data files are frozen: never generate them again. Each time in them lies in 2200. Artemis belongs to the long run.
+ * Reads what release 0.9.0 stored and 0.8.0 did not: the time of a job's last cancel, groups
+ * without a deadline, the end of a pause, native properties in timers and exports, what was written
+ * over HTTP, and the rows of `outbox.statement`. The four data files are frozen: never generate
+ * them again. Each time in them lies in 2200. Artemis belongs to the long run.
  *
  * @module
  * @level short
@@ -48,7 +49,7 @@ const OWN = { own: true },
 const same = (what: string, got: unknown, wanted: unknown) =>
   assert.deepEqual({ [what]: structuredClone(got) }, { [what]: wanted });
 const opens = (name: string, run: () => Promise<unknown>, ignore: typeof noArtemis = noStores) =>
-  test(`what f99c15b stored opens whole: ${name}`, async () => void await run(), {
+  test(`what 0.9.0 stored opens whole: ${name}`, async () => void await run(), {
     sanitize: false,
     ignore,
     timeoutMs: 300_000,

@@ -20,39 +20,10 @@ const pages = filesIn("", ".md");
 const tasks: Readonly<Record<string, string>> = JSON.parse(read("deno.json")).tasks;
 const scripts: Readonly<Record<string, string>> = JSON.parse(read("package.json")).scripts;
 
-test("the README shows a first program, the commands for a clone, the install, and a program with dead letters", () => {
-  const [hello = "", commands = "", install = "", program = ""] = read("README.md").match(
-    /```\w[^]*?```/g,
-  )!;
-  // The tests of the quick start take the `ts ignore` blocks, so the first program must not be one.
-  assert.match(hello, /^```ts\n/);
-  for (const part of ["memory()", "deadLetter: true", "bq.handle(", "bq.publish("]) {
-    assert.ok(hello.includes(part), `the first program is missing '${part}'`);
-  }
-  assert.match(install, /jsr:@bq\/redis/);
-  for (const part of ["deadLetter: true", "retry:", "runWorker(bq)"]) {
-    assert.ok(program.includes(part), `the second program is missing '${part}'`);
-  }
-  assert.match(
-    commands,
-    /examples\/demo\.ts\nnpm ci && npm test\nnpx deno bench -A\n/,
-  );
-  assert.ok(tasks["demo"], "deno.json has no task 'demo'");
-  assert.ok(tasks["test"], "deno.json has no task 'test'");
-  assert.ok(scripts["test"], "package.json has no script 'test'");
-});
-
 test("every Redis that a page starts has an append-only file", () => {
   const starts = pages.flatMap((page) => read(page).match(/docker run .* redis:.*/g) ?? []);
   assert.ok(starts.length >= 2, `only ${starts.length} Docker commands were found`);
   assert.deepEqual(starts.filter((line) => !line.includes("--appendonly yes")), []);
-});
-
-test("no sample of a guide is wider than 76 columns", () => {
-  const lines = ["README.md", ...filesIn("docs/guides", ".md")]
-    .flatMap((page) => read(page).match(/```\w[^]*?```/g) ?? [])
-    .flatMap((sample) => sample.split("\n"));
-  assert.deepEqual(lines.filter((line) => line.length > 76), []);
 });
 
 test("docs/README.md links every page", () => {

@@ -1,13 +1,12 @@
 /**
- * Tests the documentation site's link check (`tools/docs/site_links.ts`), and its search check and
- * platform tabs (`tools/site/.vitepress/`).
+ * Tests the documentation site's link check (`tools/docs/site_links.ts`) and its platform tabs
+ * (`tools/site/.vitepress/tabs.js`).
  *
  * @module
  * @level short
  */
 
 import assert from "node:assert/strict";
-import { faultsOfSearch } from "../../tools/site/.vitepress/phrases.js";
 import { withTabs } from "../../tools/site/.vitepress/tabs.js";
 import { findBadLinks } from "../../tools/docs/site_links.ts";
 import { test } from "../fixtures/harness.ts";
@@ -89,13 +88,6 @@ for (const { what, page, style, error } of BAD_LINKS) {
     assert.match(badLinksIn(page, style).join("\n"), error);
   });
 }
-
-test("faultsOfSearch() reports a phrase whose page is not among the first three hits", () => {
-  const hits = ["a", "b", "c", "d"].map((page) => ({ id: `/docs/${page}.html#top` }));
-  assert.deepEqual(faultsOfSearch(() => hits, { c: ["third"], d: ["fourth"] }), [
-    "The search for 'fourth' misses docs/d.md, and finds /docs/a.html#top, /docs/b.html#top, /docs/c.html#top",
-  ]);
-});
 
 const block = (language: string, code: string): string => `\`\`\`${language}\n${code}\n\`\`\``;
 

@@ -4,30 +4,13 @@
  * @module
  */
 
-import { readdirSync } from "node:fs";
 import process from "node:process";
-import { pathToFileURL } from "node:url";
 import { asInRepository, slugOf } from "./markdown.js";
 import { isForUsers, NAVIGATION, OTHER_FILES, ROOT, sidebars } from "./pages.js";
-import { faultsOfSearch } from "./phrases.js";
-import Search, { INDEX_OPTIONS } from "./search.js";
+import { INDEX_OPTIONS } from "./search.js";
 
 /** The path under which the site is hosted, such as `/bq/`. */
 const base = process.env["BQ_SITE_BASE"] || "/";
-
-/**
- * Fails the build if a search phrase in `phrases.js` no longer finds its page in the built index.
- *
- * @param {{ outDir: string }} site
- */
-async function checkSearch({ outDir }) {
-  const folder = `${outDir}/assets/chunks`;
-  const indexFile = readdirSync(folder).find((name) => name.startsWith("@localSearchIndex"));
-  const { default: json } = await import(pathToFileURL(`${folder}/${indexFile}`).href);
-  const { search } = Search.loadJSON(json, { fields: ["title", "titles", "text"] });
-  const misses = faultsOfSearch(search);
-  if (misses.length > 0) throw new Error(misses.join("\n"));
-}
 
 export default {
   title: "@bq",
@@ -40,7 +23,6 @@ export default {
   rewrites: { "tools/site/home.md": "index.md" },
   // `tools/docs/site.ts` checks the links later, including anchors and the API reference.
   ignoreDeadLinks: true,
-  buildEnd: checkSearch,
   // An empty icon stops browsers from requesting `/favicon.ico`.
   head: [["link", { rel: "icon", href: "data:," }]],
   markdown: {

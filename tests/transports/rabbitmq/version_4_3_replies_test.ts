@@ -117,6 +117,7 @@ it(
     await seen.waitFor("leaseLost");
     await seen.waitFor("handled");
     assert.match(channelLostWarnings()[0]!, /'consumer_timeout' higher than .*'timeoutMs'/);
+    assert.match(channelLostWarnings()[0]!, /plus the time that a message waits in the worker/);
     assert.doesNotMatch(channelLostWarnings()[0]!, /(?<!is being )deleted/);
 
     // Deleting the queue also cancels the consumer, but the warning gives a different cause.

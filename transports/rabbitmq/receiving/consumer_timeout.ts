@@ -40,5 +40,6 @@ export function withTimeoutHint(reason: string): string {
   if (!CONSUMER_TIMEOUT_ERROR.test(reason)) return reason;
   return `${reason}. The broker redelivers the message, and the redelivery does not count as ` +
     "an attempt. So that a slow handler times out before the broker takes its message back, set " +
-    "the broker's 'consumer_timeout' higher than the handler's 'timeoutMs'";
+    "the broker's 'consumer_timeout' higher than the handler's 'timeoutMs' plus the time that a " +
+    "message waits in the worker, which can be 15 minutes or more";
 }

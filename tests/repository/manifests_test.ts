@@ -86,10 +86,14 @@ for (const folder of ["", ...members.map((path) => `${path}/`)]) {
       assert.ok(target.startsWith(`npm:${name}@^`), `${name} has no caret range: ${target}`);
       return [name, target.slice(`npm:${name}@`.length)] as const;
     });
-    // Deno has no optional peers, so a linked CLI lists its SQL clients as imports.
+    // Deno has no peers, and a project that links the clone does not see the root's `scopes`. So
+    // the CLI and the NestJS module list their peers as imports, in the ranges that the tests use.
+    const hasLinkedPeers = folder === "cli/" || folder === "nestjs/";
+    const peers = Object.keys(hasLinkedPeers ? npm.peerDependencies! : {})
+      .map((name) => [name, development.devDependencies![name]]);
     const npmRanges = folder === ""
       ? development.devDependencies
-      : { ...npm.dependencies, ...(folder === "cli/" && npm.peerDependencies) };
+      : { ...npm.dependencies, ...Object.fromEntries(peers) };
     assert.deepEqual(Object.fromEntries(imports), Object.fromEntries(thirdParty(npmRanges ?? {})));
   });
 

@@ -11,7 +11,13 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueOptions, memory } from "@bq/core";
-import { defineCompanion, MemoryCompanionStore, type TimerVersion } from "@bq/core/companion";
+import {
+  type ClaimedTimers,
+  defineCompanion,
+  MemoryCompanionStore,
+  type TimerClaim,
+  type TimerVersion,
+} from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
 import { planSendTimers } from "@bq/core/operations";
 import type { Transport } from "@bq/core/transport";
@@ -185,6 +191,24 @@ test("a user's store gets no extra enumerable member in the timers that it must 
   await feeder.idle();
   await bq.close();
   assert.deepEqual([...members].sort(), ["data", "dueAtMs", "id", "queue", "version"]);
+});
+
+test("a sent timer is removed from a user's store whose rows have only inherited members", async () => {
+  class RowStore extends MemoryCompanionStore {
+    override async claim(claim: TimerClaim): Promise<ClaimedTimers> {
+      const claimed = await super.claim(claim);
+      return { ...claimed, timers: claimed.timers.map((timer) => Object.create(timer)) };
+    }
+  }
+  const store = new RowStore();
+  const bq = new BabelQueue(memory(), { companion: defineCompanion(store), deadLetter: true });
+  let runs = 0;
+  await bq.handle(URN, () => void runs++).publish(URN, {}, { delayMs: 1, cancelable: true });
+  await eventually(async () => {
+    await bq.consume({ waitMs: 0 });
+    assert.equal(runs, 1);
+  }).finally(() => bq.close());
+  assert.deepEqual(await store.queues(), []);
 });
 
 pairTest(

@@ -15,8 +15,8 @@ import type { TimerVersion } from "../store/store.ts";
  */
 export function asSent<Timer extends TimerVersion>(timer: Timer, broker: Transport): Timer {
   if (broker.forCompanion?.ownCompanion === undefined) return timer;
-  // A user's store may return an ORM's rows, whose getters a spread would not copy. It may also use
-  // the whole timer as a filter, so the new member is not enumerable.
-  const { id, version, queue } = timer;
-  return Object.defineProperty({ ...timer, id, version, queue }, "~wasSent", { value: true });
+  // A user's store may return an ORM's rows, whose getters and methods a spread would not copy.
+  if (Object.getPrototypeOf(timer) !== Object.prototype) return timer;
+  // The member is not enumerable, because a user's store may use the whole timer as a filter.
+  return Object.defineProperty({ ...timer }, "~wasSent", { value: true });
 }

@@ -250,13 +250,12 @@ pairTest(
     await bq.publish(URN, {}, { queue: "other", delayMs: 3_600_000, cancelable: true });
     pair.link.stall();
     await bq.publishMany(numbered(60));
+    await pair.first.call("CONFIG", "RESETSTAT");
     void bq.run(FAIR);
 
     // The worker has read the unconfirmed move back when the master has seen an HMGET.
     const hasReadBack = async () =>
       /cmdstat_hmget/.test(await pair.first.text("INFO", "commandstats"));
-    await eventually(async () => Number(await pair.first.call("HLEN", TIMERS_KEY)) > 1, LONG_WAIT);
-    await pair.first.call("CONFIG", "RESETSTAT");
     await eventually(hasReadBack, LONG_WAIT);
     await pair.crash();
     failover.resolve();

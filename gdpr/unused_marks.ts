@@ -15,7 +15,6 @@ import { exportWithMarks, isMarked } from "../features/schema/library_export.ts"
 import { getLostMarksWarning } from "../features/schema/standard.ts";
 import type { StandardSchema } from "../runtime/api/message.ts";
 import type { PublishContext, PublishOrigin } from "../runtime/api/plugin.ts";
-import { originOf } from "../runtime/api/other_releases.ts";
 import type { HandlerContext } from "../runtime/api/context.ts";
 import { type MarkedValue, markedValues, pathOf, readField } from "./marked_values.ts";
 import { Marks, type PayloadPosition } from "./places.ts";
@@ -55,7 +54,7 @@ export class UnusedMarks {
   /** Warns if a message's definition has marks. Called when the plugin has no schema for it. */
   warnIfDefinitionHasMarks(message: PublishContext): void {
     const { urn } = message;
-    const origin = originOf<PublishOrigin>(message);
+    const origin = originOf(message);
     if (origin === undefined) return;
     const { schema } = origin.definition;
     if (!this.#isMarkedBySchema.has(schema)) this.#isMarkedBySchema.set(schema, isMarked(schema));
@@ -69,7 +68,7 @@ export class UnusedMarks {
 
   /** Warns if a field that only the handler's own definition marks arrives encrypted. */
   warnIfHandlerGetsCiphertext(ctx: HandlerContext): void {
-    const origin = originOf<PublishOrigin>(ctx);
+    const origin = originOf(ctx);
     if (origin === undefined) return;
     const { definition } = origin;
     if (!this.#rootsByDefinition.has(definition)) {
@@ -110,6 +109,11 @@ export class UnusedMarks {
       // `onWarning` may throw to turn warnings into errors, but these must never fail a message.
     }
   }
+}
+
+/** Returns the definition and plugins behind a message, or `undefined` if it has no definition. */
+function originOf(message: PublishContext | HandlerContext): PublishOrigin | undefined {
+  return (message as { readonly "~origin"?: PublishOrigin })["~origin"];
 }
 
 /** With several `gdpr` plugins, another one may have the definition, so a warning may be wrong. */

@@ -23,11 +23,6 @@ import {
 } from "@bq/core/transport";
 import type { AmqpConnection } from "./client.ts";
 import type { Login, Target } from "./connecting/dial.ts";
-import {
-  type DeprecatedOptions,
-  mergeDeprecatedLogin,
-  replaceDeprecatedOptions,
-} from "./compat.ts";
 
 /** Connection options, named as in rhea. The TLS options require an `artemis+ssl://` URL. */
 export interface ArtemisClientOptions extends TlsOptions {
@@ -48,7 +43,7 @@ export interface ArtemisClientOptions extends TlsOptions {
 }
 
 /** Options of {@linkcode artemis}. Pass either a `url` or your own `client`. */
-export interface ArtemisOptions extends DeprecatedOptions {
+export interface ArtemisOptions {
   /**
    * URL of the broker's AMQP acceptor: `artemis://`, or `artemis+ssl://` for TLS, with user and
    * password if the broker needs them. Several hosts, separated by commas, are tried in order.
@@ -134,7 +129,7 @@ const OPEN_FRAME_CHECKS: Readonly<Record<string, OptionCheck>> = {
   properties: checkObject,
 };
 
-const OPTION_CHECKS: Record<Exclude<keyof ArtemisOptions, keyof DeprecatedOptions>, OptionCheck> = {
+const OPTION_CHECKS: Record<keyof ArtemisOptions, OptionCheck> = {
   url(name, value) {
     text(name, value);
     const { hosts, path = "", query } = readUrl(value as string, name);
@@ -182,7 +177,7 @@ function readUrl(url: string, option: string): BrokerUrl {
  * @throws {BabelQueueError} `invalid_option`, naming the option and the rule that it breaks.
  */
 export function resolveOptions(userOptions: ArtemisOptions): ResolvedOptions {
-  const options = checkOptions(replaceDeprecatedOptions(userOptions), OPTION_CHECKS);
+  const options = checkOptions(userOptions, OPTION_CHECKS);
   const { url = "artemis://localhost", client, scheduler = true } = options;
   if (client !== undefined) refuseOptionsWithClient(options);
   const { scheme, username, password, hosts } = readUrl(url, "url");
@@ -212,7 +207,7 @@ export function resolveOptions(userOptions: ArtemisOptions): ResolvedOptions {
     target: {
       ...firstHost!,
       tls: usesTls ? Object.fromEntries(tlsEntries) : undefined,
-      login: options.credentials ?? mergeDeprecatedLogin(urlLogin, userOptions),
+      login: options.credentials ?? urlLogin,
       open: checkOptions(Object.fromEntries(openFrameEntries), OPEN_FRAME_CHECKS, "clientOptions."),
       idleTimeoutMs: options.idleTimeoutMs ?? 15_000,
     },

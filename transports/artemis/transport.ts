@@ -77,7 +77,7 @@ export interface ArtemisTransport extends Transport {
    *
    * @throws {BabelQueueError} `unsupported` on another broker.
    */
-  size(queue: string, options?: SizeOptions | number): Promise<QueueSize>;
+  size(queue: string, options?: SizeOptions): Promise<QueueSize>;
 }
 
 /**
@@ -104,7 +104,7 @@ export interface ArtemisTransport extends Transport {
  */
 export function artemis(
   options?: string | ArtemisOptions,
-  more?: Omit<ArtemisOptions, "url"> | number,
+  more?: Omit<ArtemisOptions, "url">,
 ): ArtemisTransport {
   const resolvedOptions = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more, {})));
   const { scheduler } = resolvedOptions;

@@ -90,7 +90,7 @@ export interface ServiceBusTransport extends Transport {
    * `ready`. With `cheap`, the counts come from the management API. If that is unavailable, a large
    * backlog is recounted every two minutes, up to 1,001 ready messages.
    */
-  size(queue: string, options?: SizeOptions | number): Promise<QueueSize>;
+  size(queue: string, options?: SizeOptions): Promise<QueueSize>;
 }
 
 /**
@@ -121,7 +121,7 @@ export interface ServiceBusTransport extends Transport {
  */
 export function serviceBus(
   options: string | ServiceBusOptions,
-  more?: Omit<ServiceBusOptions, "url"> | number,
+  more?: Omit<ServiceBusOptions, "url">,
 ): ServiceBusTransport {
   const resolvedOptions = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more)));
   const driver: Driver<OpenBus, UnsettledDelivery> = {

@@ -27,16 +27,7 @@ export type {
   TopicSize,
 } from "./options.ts";
 export { type ReinjectorOptions, RetryReinjector } from "./tiers/reinjector.ts";
-export { type TopicFinding, topicsFor } from "./admin/admin.ts";
-export {
-  checkTopics,
-  type ConnectionOptions,
-  createTopics,
-  delayTier,
-  retryTier,
-  type Tier,
-  workTopicOf,
-} from "./compat.ts";
+export { checkTopics, createTopics, type TopicFinding } from "./admin/admin.ts";
 export { DEFAULT_RETRY_TIERS_MS, retryTopic } from "./tiers/choose_tier.ts";
 export type {
   ConsumerEvents,

@@ -26,7 +26,9 @@ import {
   readSwitch,
   refuseOption,
   text,
+  urlAndOptions,
   type UrlKeys,
+  withUrlKeys,
 } from "@bq/core/transport";
 import type { KafkaClient, KafkaClientOptions, WriteOptions } from "./client.ts";
 import type { KafkajsLike } from "./clients/kafkajs/types.ts";
@@ -127,13 +129,6 @@ export interface BrokerOptions extends GroupOptions {
    * @default {{}}
    */
   readonly clientOptions?: KafkaClientOptions;
-  /**
-   * Additional options for the client that the transport creates. Its `sasl` overrides a login in
-   * the URL. This option is ignored if `client` is set.
-   *
-   * @deprecated Use `clientOptions`.
-   */
-  readonly connection?: { readonly [option: string]: unknown };
   /**
    * A prefix for every topic name.
    *
@@ -271,8 +266,17 @@ export const URL_KEYS: UrlKeys<KafkaOptions> = {
   reinject_group: (reinjectGroupId) => ({ reinjectGroupId }),
 };
 
-/** The validator of each option. The deprecated `connection` is translated before validation. */
-export const CHECKS: Record<Exclude<keyof KafkaOptions, "connection">, OptionCheck> = {
+/** Converts a URL or options to options, in which the settings of the URL's query are merged. */
+export function withOptionsOfUrl<Options extends KafkaOptions>(
+  urlOrOptions: string | Options,
+): Options {
+  const options = urlAndOptions<KafkaOptions>(urlOrOptions, undefined);
+  // `ssl` stays in the URL's query, where `resolveBroker` reads it.
+  return withUrlKeys(options, URL_KEYS, ["ssl"]) as Options;
+}
+
+/** The validator of each option. */
+export const CHECKS: Record<keyof KafkaOptions, OptionCheck> = {
   url: text,
   client: checkObject,
   clientOptions: checkObject,

@@ -30,7 +30,6 @@ import {
   urlAndOptions,
   watchCredentials,
 } from "@bq/core/transport";
-import { currentOptions } from "./compat.ts";
 import { assertTopic, checkTopicsWith, countQueue, type TopicFinding } from "./admin/admin.ts";
 import type { IncomingRecord, KafkaReader } from "./client.ts";
 import { adaptClient, BrokerConnection } from "./connection.ts";
@@ -38,7 +37,12 @@ import { diagnose } from "./admin/diagnose.ts";
 import { isProducerStartFailure, toConnectionError, whenReady } from "./errors.ts";
 import type { ReceivedBatch } from "./groups/partition_state.ts";
 import { buildPublishRecord, checkDerivedTopicName, toTopicName } from "./message.ts";
-import { type KafkaOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
+import {
+  type KafkaOptions,
+  type ResolvedOptions,
+  resolveOptions,
+  withOptionsOfUrl,
+} from "./options.ts";
 import { parseCursor, peekAt } from "./admin/peek.ts";
 import { kafkaPolicy } from "./policy.ts";
 import { Publisher } from "./publisher.ts";
@@ -59,7 +63,7 @@ export interface KafkaTransport extends Transport {
    * Records that have finished but are not yet committed count too. Like `peek`, this fails while a
    * partition has no leader.
    */
-  size(queue: string, options?: SizeOptions | number): Promise<QueueSize>;
+  size(queue: string, options?: SizeOptions): Promise<QueueSize>;
   /**
    * Browses the records that the group has not committed, then those on the retry tiers, without
    * joining a group. It works on a work topic, a retry tier or a dead-letter topic. Absent if your
@@ -103,9 +107,9 @@ export interface KafkaTransport extends Transport {
  */
 export function kafka(
   options?: string | KafkaOptions,
-  more?: Omit<KafkaOptions, "url"> | number,
+  more?: Omit<KafkaOptions, "url">,
 ): KafkaTransport {
-  const userOptions = currentOptions(urlAndOptions(options, more, {}));
+  const userOptions = withOptionsOfUrl(urlAndOptions(options, more, {}));
   const resolved = resolveOptions(userOptions);
   const { client, prefix, tiersMs } = resolved;
   const canPeek = client === undefined || adaptClient(client).reader !== undefined;

@@ -72,8 +72,7 @@ export function optionsOfUrl<Options extends object>(
  * Merges the arguments of a transport factory, which accepts a URL, options, or both.
  *
  * @param first A URL, or the options.
- * @param more The options that follow a URL. A number is ignored, because `urls.map(factory)`
- *   passes the index here.
+ * @param more The options that follow a URL.
  * @param ifOmitted The result if there is no argument. A factory cannot use a default parameter
  *   for this, because that would hide a missing URL in front of `more`.
  * @returns The options, with the URL as `url`.
@@ -82,11 +81,11 @@ export function optionsOfUrl<Options extends object>(
  */
 export function urlAndOptions<Options extends object>(
   first: string | readonly string[] | Options | undefined,
-  more: Omit<Options, "url"> | number | undefined,
+  more: Omit<Options, "url"> | undefined,
   ifOmitted?: NoInfer<Options>,
 ): Options {
   const isUrl = typeof first === "string" || Array.isArray(first);
-  if (more === undefined || typeof more === "number") {
+  if (more === undefined) {
     if (first === undefined) return ifOmitted as Options;
     return (isUrl ? { url: first } : first) as Options;
   }

@@ -77,7 +77,7 @@ export interface PulsarTransport extends Transport {
    *
    * @throws {BabelQueueError} `unsupported` if the broker's admin API refuses the request.
    */
-  size(queue: string, options?: SizeOptions | number): Promise<QueueSize>;
+  size(queue: string, options?: SizeOptions): Promise<QueueSize>;
 }
 
 /**
@@ -105,7 +105,7 @@ export interface PulsarTransport extends Transport {
  */
 export function pulsar(
   options?: string | PulsarOptions,
-  more?: Omit<PulsarOptions, "url"> | number,
+  more?: Omit<PulsarOptions, "url">,
 ): PulsarTransport {
   const userOptions = withOptionsOfUrl(urlAndOptions(options, more, {}));
   const resolved = resolveOptions(userOptions);

@@ -31,4 +31,3 @@ export type {
 } from "./client.ts";
 export { rabbitmqPolicy, type RabbitmqPolicyOptions } from "./policy.ts";
 export { delayQueueOf, DELAYS_MS, quorumDelayQueueOf } from "./publishing/delays.ts";
-export type { ConnectionOptions, QueueOptions } from "./compat.ts";

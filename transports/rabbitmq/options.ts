@@ -23,7 +23,6 @@ import {
   type TlsOptions,
 } from "@bq/core/transport";
 import type { RabbitConnection } from "./client.ts";
-import { type DeprecatedOptions, translateDeprecatedOptions } from "./compat.ts";
 
 /**
  * Additional socket options, such as `ca`, `cert`, `key`, `servername` and `clientProperties`. They
@@ -45,7 +44,7 @@ export interface RabbitmqClientOptions extends TlsOptions {
 }
 
 /** Options of {@linkcode rabbitmq}. Pass either a `url` or your own `client`. */
-export interface RabbitmqOptions extends DeprecatedOptions {
+export interface RabbitmqOptions {
   /**
    * The broker's URL: `amqp://`, or `amqps://` for TLS. The path is the virtual host, and the query
    * may hold amqplib parameters, such as `heartbeat` in seconds. For a cluster, list the hosts, as
@@ -304,64 +303,63 @@ function parseManagementUrl(managementUrl: string): NonNullable<ResolvedOptions[
   return { base, ...((url.username || url.password) && { login: loginFromUrl(url) }) };
 }
 
-const OPTION_CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptions>, OptionCheck> =
-  {
-    url: (name, value) => {
-      for (const url of Array.isArray(value) ? value : [value]) text(name, url);
-      for (const [key, queryValue] of parseClusterUrl(value as string | string[], name).query) {
-        if (Object.hasOwn(OPTION_CHECKS, key)) {
-          throw new BabelQueueError(
-            "invalid_option",
-            `Cannot use option '${name}': '${key}' cannot be set in the URL's query. Pass ` +
-              `'${key}' as a separate option instead`,
-          );
-        }
-        if (NUMERIC_QUERY_KEYS.has(key) && !/^[0-9]+$/.test(queryValue)) {
-          refuseOption(`${name} ${key}`, queryValue, "a whole number");
-        }
-        if (!NUMERIC_QUERY_KEYS.has(key) && key !== "locale" && !IGNORED_KEY_PATTERN.test(key)) {
-          throw new BabelQueueError(
-            "invalid_option",
-            `Cannot use option '${name}': the URL has the unknown query key '${key}'; valid keys ` +
-              `are ${[...NUMERIC_QUERY_KEYS].join(", ")}, locale, ` +
-              "queues, queue_type, delay, delay_exchange and management_url",
-          );
-        }
+const OPTION_CHECKS: Record<keyof RabbitmqOptions, OptionCheck> = {
+  url: (name, value) => {
+    for (const url of Array.isArray(value) ? value : [value]) text(name, url);
+    for (const [key, queryValue] of parseClusterUrl(value as string | string[], name).query) {
+      if (Object.hasOwn(OPTION_CHECKS, key)) {
+        throw new BabelQueueError(
+          "invalid_option",
+          `Cannot use option '${name}': '${key}' cannot be set in the URL's query. Pass ` +
+            `'${key}' as a separate option instead`,
+        );
       }
-    },
-    client: (name, value) => {
-      const candidate = value as Partial<RabbitConnection> | null;
-      if (
-        typeof candidate?.createConfirmChannel !== "function" || typeof candidate.on !== "function"
-      ) {
-        refuseOption(name, value, "a connection returned by amqplib's connect()");
+      if (NUMERIC_QUERY_KEYS.has(key) && !/^[0-9]+$/.test(queryValue)) {
+        refuseOption(`${name} ${key}`, queryValue, "a whole number");
       }
-    },
-    credentials: (_name, value) => void checkCredentials(value as CredentialsOption),
-    clientOptions: checkObject,
-    heartbeatMs: (name, value) => {
-      integer(0)(name, value);
-      const ms = value as number;
-      // AMQP sends the interval as a 16-bit number of seconds.
-      if (ms % 1_000 !== 0 || ms > 65_535_000) {
-        refuseOption(name, value, "a multiple of 1000 (whole seconds), at most 65535000");
+      if (!NUMERIC_QUERY_KEYS.has(key) && key !== "locale" && !IGNORED_KEY_PATTERN.test(key)) {
+        throw new BabelQueueError(
+          "invalid_option",
+          `Cannot use option '${name}': the URL has the unknown query key '${key}'; valid keys ` +
+            `are ${[...NUMERIC_QUERY_KEYS].join(", ")}, locale, ` +
+            "queues, queue_type, delay, delay_exchange and management_url",
+        );
       }
-    },
-    connectTimeoutMs: duration(1),
-    maxUnconfirmed: integer(1),
-    receive: oneOf("consume", "get"),
-    pollIntervalMs: duration(1),
-    queues: oneOf("declare", "passive", "leave"),
-    arguments: checkQueueArguments,
-    managementUrl: text,
-    delay: (name, value) => {
-      if (value === "queues") return;
-      if (typeof value !== "object" || value === null || !("exchange" in value)) {
-        refuseOption(name, value, "'queues', or { exchange }");
-      }
-      checkOptions(value, { exchange: plainName }, `${name}.`);
-    },
-  };
+    }
+  },
+  client: (name, value) => {
+    const candidate = value as Partial<RabbitConnection> | null;
+    if (
+      typeof candidate?.createConfirmChannel !== "function" || typeof candidate.on !== "function"
+    ) {
+      refuseOption(name, value, "a connection returned by amqplib's connect()");
+    }
+  },
+  credentials: (_name, value) => void checkCredentials(value as CredentialsOption),
+  clientOptions: checkObject,
+  heartbeatMs: (name, value) => {
+    integer(0)(name, value);
+    const ms = value as number;
+    // AMQP sends the interval as a 16-bit number of seconds.
+    if (ms % 1_000 !== 0 || ms > 65_535_000) {
+      refuseOption(name, value, "a multiple of 1000 (whole seconds), at most 65535000");
+    }
+  },
+  connectTimeoutMs: duration(1),
+  maxUnconfirmed: integer(1),
+  receive: oneOf("consume", "get"),
+  pollIntervalMs: duration(1),
+  queues: oneOf("declare", "passive", "leave"),
+  arguments: checkQueueArguments,
+  managementUrl: text,
+  delay: (name, value) => {
+    if (value === "queues") return;
+    if (typeof value !== "object" || value === null || !("exchange" in value)) {
+      refuseOption(name, value, "'queues', or { exchange }");
+    }
+    checkOptions(value, { exchange: plainName }, `${name}.`);
+  },
+};
 
 /**
  * Checks the options and fills in the defaults.
@@ -369,7 +367,7 @@ const OPTION_CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptio
  * @throws {BabelQueueError} `invalid_option`, naming the option, its value and what is allowed.
  */
 export function resolveOptions(userOptions: RabbitmqOptions): ResolvedOptions {
-  const options = checkOptions(translateDeprecatedOptions(userOptions), OPTION_CHECKS);
+  const options = checkOptions(userOptions, OPTION_CHECKS);
   refuseIfBothSet(options, "url", "client", "both specify which broker to use");
   for (
     const dialOption of ["credentials", "clientOptions", "heartbeatMs", "connectTimeoutMs"] as const

@@ -100,7 +100,7 @@ const MAX_TIMER_MS = 2 ** 31 - 1;
  */
 export function rabbitmq(
   options?: string | readonly string[] | RabbitmqOptions,
-  more?: Omit<RabbitmqOptions, "url"> | number,
+  more?: Omit<RabbitmqOptions, "url">,
 ): Transport {
   const resolved = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more, {})));
   const { declare, delayExchange } = resolved;

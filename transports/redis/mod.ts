@@ -35,4 +35,3 @@ export { type LegacyKeys, legacyKeys } from "./layouts/legacy.ts";
 export { type ZsetKeys, zsetKeys } from "./layouts/zset.ts";
 export { delayedScore } from "./layouts/layout.ts";
 export { redisPolicy, type RedisPolicyOptions } from "./policy.ts";
-export type { ConnectionOptions } from "./compat.ts";

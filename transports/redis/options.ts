@@ -20,7 +20,6 @@ import {
 } from "@bq/core/transport";
 import type { RedisClientLike } from "./clients/adapt.ts";
 import type { ServerOptions } from "./clients/ioredis.ts";
-import { currentOptions, type DeprecatedOptions } from "./compat.ts";
 import { readUrl } from "./connecting/url.ts";
 
 /**
@@ -82,7 +81,7 @@ export interface RedisClientOptions {
 }
 
 /** Options of {@linkcode redis}. Set at most one of `url`, `cluster` and `client`. */
-export interface RedisOptions extends DeprecatedOptions {
+export interface RedisOptions {
   /**
    * The server's URL: `redis://`, or `rediss://` for TLS. The query may set `laravel`, `prefix`,
    * `retry_after` (seconds or `null`) and `migration_batch_size`. Options override the query.
@@ -242,7 +241,7 @@ const checkObject: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
 };
 
-const OPTION_CHECKS: Record<Exclude<keyof RedisOptions, keyof DeprecatedOptions>, OptionCheck> = {
+const OPTION_CHECKS: Record<keyof RedisOptions, OptionCheck> = {
   url: text,
   client: () => {}, // Validated later, by `adaptClient`.
   cluster: (name, value) => {
@@ -289,7 +288,7 @@ const OPTION_CHECKS: Record<Exclude<keyof RedisOptions, keyof DeprecatedOptions>
  * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the allowed range.
  */
 export function resolveOptions(userOptions: RedisOptions): ResolvedOptions {
-  const options = checkOptions(currentOptions(userOptions), OPTION_CHECKS);
+  const options = checkOptions(userOptions, OPTION_CHECKS);
   refuseConflictingServers(options);
   if (options.client !== undefined && options.credentials !== undefined) {
     throw new BabelQueueError(

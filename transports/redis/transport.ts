@@ -59,7 +59,7 @@ export interface RedisTransport extends Transport {
    */
   peek(queue: string, options?: PeekOptions): AsyncIterable<Peeked>;
   /** Counts a queue's messages atomically. It also works on a dead-letter queue. */
-  size(queue: string, options?: SizeOptions | number): Promise<QueueSize>;
+  size(queue: string, options?: SizeOptions): Promise<QueueSize>;
   /**
    * Requeues in-flight messages that have no lease, or one that never expires. Consumers with
    * `retryAfterMs: null` leave such messages behind, as do some other SDKs on the legacy layout.
@@ -133,7 +133,7 @@ export interface RedisTransport extends Transport {
  */
 export function redis(
   options?: string | RedisClientLike | RedisOptions,
-  more?: Omit<RedisOptions, "url"> | number,
+  more?: Omit<RedisOptions, "url">,
 ): RedisTransport {
   const mergedOptions = isClient(options)
     ? { ...Object(more), client: options }

@@ -62,7 +62,7 @@ const DEFAULT_VISIBILITY_SECONDS = 30;
 /** The transport that {@linkcode sqs} returns. It can also count messages and create queues. */
 export interface SqsTransport extends Transport {
   /** Returns the approximate size of a queue. */
-  size(queue: string, options?: SizeOptions | number): Promise<QueueSize>;
+  size(queue: string, options?: SizeOptions): Promise<QueueSize>;
   /**
    * Creates queues for development and tests, each with a dead-letter queue and a RedrivePolicy.
    * The transport must be open, so call the client's `connect()` first.
@@ -133,7 +133,7 @@ export interface SqsTransport extends Transport {
  */
 export function sqs(
   options?: string | SqsOptions,
-  more?: Omit<SqsOptions, "url"> | number,
+  more?: Omit<SqsOptions, "url">,
 ): SqsTransport {
   const resolved = resolveOptions(urlAndOptions<SqsOptions>(options, more, {}));
   const driver: Driver<TransportParts, Receipt> = {

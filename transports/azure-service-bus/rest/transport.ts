@@ -76,7 +76,7 @@ export interface ServiceBusRestOptions extends NamespaceOptions {
  */
 export function serviceBusRest(
   options: string | ServiceBusRestOptions,
-  more?: Omit<ServiceBusRestOptions, "url"> | number,
+  more?: Omit<ServiceBusRestOptions, "url">,
 ): Transport {
   const mergedOptions = withOptionsOfUrl(urlAndOptions<ServiceBusRestOptions>(options, more));
   const validOptions = checkOptions(mergedOptions, { ...NAMESPACE_CHECKS, client: callable });

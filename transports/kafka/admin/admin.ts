@@ -27,6 +27,7 @@ import {
   resolveOptions,
   type TopicOptions,
   type TopicSize,
+  withOptionsOfUrl,
 } from "../options.ts";
 import { retryTopic } from "../tiers/choose_tier.ts";
 import { lag } from "../groups/unread.ts";
@@ -134,12 +135,29 @@ export function topicsFor(queue: string, options: TopicOptions = {}): NewTopic[]
 }
 
 /**
- * Connects, creates the missing topics of queues, and disconnects. Each queue gets its own topic,
- * its retry tiers, and `<topic>.dlq`, which has unlimited retention. The topics use `LogAppendTime`
- * and `cleanup.policy=delete`, because other values can cut a delay short or lose records.
+ * Creates the missing topics of queues, and waits until the broker reports them. Existing topics
+ * are not changed; use {@linkcode checkTopics} to check their settings.
+ *
+ * Each queue gets its own topic, its retry tiers, and `<topic>.dlq`, which has unlimited retention.
+ * The topics use `LogAppendTime` and `cleanup.policy=delete`, because other values can cut a delay
+ * short or lose records.
+ *
+ * @param options A URL, or the options of `kafka()`. The connection settings, `prefix` and
+ *   `retryTiersMs` are used.
+ * @param queues The queue names, without the prefix.
+ * @param size The number of partitions and replicas of each new topic.
+ * @throws {BabelQueueError} `invalid_option` if a name is not a valid topic name.
+ * @throws {ConnectionError} if the broker refuses, or does not report the topics within 30 s.
+ *
+ * @example Before the first start
+ * ```ts ignore
+ * const options = { url: "kafka://localhost:9092", retryTiersMs: DEFAULT_RETRY_TIERS_MS };
+ * await createTopics(options, ["orders"], { partitions: 6 });
+ * const transport = kafka(options);
+ * ```
  */
 export async function createTopics(
-  options: KafkaOptions,
+  options: string | KafkaOptions,
   queues: readonly string[],
   size: TopicSize = {},
 ): Promise<void> {
@@ -149,12 +167,12 @@ export async function createTopics(
 
 /** Validates the options and the queue names, then runs `action` on a temporary connection. */
 function withTemporaryClient<T>(
-  options: KafkaOptions,
+  options: string | KafkaOptions,
   queues: readonly string[],
   extraOptions: TopicSize & { readonly deadLetter?: boolean },
   action: (client: KafkaClient, queues: readonly string[], options: TopicOptions) => Promise<T>,
 ): Promise<T> {
-  const resolved = resolveOptions(options);
+  const resolved = resolveOptions(withOptionsOfUrl(options));
   const topicOptions = { retryTiersMs: resolved.tiersMs, prefix: resolved.prefix };
   if (!Array.isArray(queues)) refuseOption("queues", queues, "a list of queue names");
   // Throws for an invalid name, before anything connects.
@@ -184,9 +202,21 @@ export async function createMissing(
   }
 }
 
-/** Connects, checks the topics of queues, and disconnects. */
+/**
+ * Checks the topics of queues. It reports missing topics, and settings that would cut a delay short
+ * or lose a record. Compaction is checked on every topic. The timestamp type and the retention are
+ * checked on the queue's own topic and its retry tiers, the topics on which retries wait.
+ *
+ * @param options A URL, or the options of `kafka()`.
+ * @param queues The queue names, without the prefix.
+ * @param needs Pass `deadLetter: false` if the queues need no dead-letter topic.
+ * @returns The problems found, or an empty array.
+ * @throws {BabelQueueError} `invalid_option` if a name is not a valid topic name.
+ * @throws {ConnectionError} if the broker refuses or does not answer.
+ */
+// Tier topics need `LogAppendTime`, and a retention longer than the longest tier. Contract: K45.
 export async function checkTopics(
-  options: KafkaOptions,
+  options: string | KafkaOptions,
   queues: readonly string[],
   needs: { readonly deadLetter?: boolean } = {},
 ): Promise<TopicFinding[]> {

@@ -29,7 +29,6 @@ import {
   withTimeout,
 } from "@bq/core/transport";
 import type { IncomingRecord } from "../client.ts";
-import { currentOptions } from "../compat.ts";
 import {
   adaptClient,
   type BrokerConnection,
@@ -45,7 +44,13 @@ import {
 import { Membership } from "../groups/membership.ts";
 import type { ReceivedBatch } from "../groups/partition_state.ts";
 import { buildForwardRecord, checkDerivedTopicName, toTopicName } from "../message.ts";
-import { CHECKS, type KafkaOptions, resolveBroker, type ResolvedBroker } from "../options.ts";
+import {
+  CHECKS,
+  type KafkaOptions,
+  resolveBroker,
+  type ResolvedBroker,
+  withOptionsOfUrl,
+} from "../options.ts";
 import { estimateRecordBytes, MAX_BATCH_BYTES, Publisher } from "../publisher.ts";
 import { dueMs, retryTopic } from "./choose_tier.ts";
 
@@ -114,7 +119,7 @@ export class RetryReinjector {
    * @throws {BabelQueueError} `invalid_option` for an invalid option.
    */
   constructor(options: ReinjectorOptions) {
-    this.#options = checkOptions(currentOptions(options), REINJECTOR_CHECKS);
+    this.#options = checkOptions(withOptionsOfUrl(options), REINJECTOR_CHECKS);
     // `queues` is required, so check it even if it was omitted.
     REINJECTOR_CHECKS.queues("queues", this.#options.queues);
     this.#broker = resolveBroker(this.#options);

@@ -54,7 +54,7 @@ import { type RedisHttpOptions, resolveHttpOptions } from "./options.ts";
 // It stores wake-up tokens, delays and headers just as `redis()` does. Contract: R4, R6, R80.
 export function redisHttp(
   options: string | RedisHttpOptions,
-  more?: Omit<RedisHttpOptions, "url"> | number,
+  more?: Omit<RedisHttpOptions, "url">,
 ): Transport {
   const resolvedOptions = resolveHttpOptions(urlAndOptions<RedisHttpOptions>(options, more));
   const layout = resolvedOptions.layout === "zset"

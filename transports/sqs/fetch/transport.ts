@@ -37,7 +37,7 @@ import { resolveFetchOptions, type SqsFetchOptions } from "./options.ts";
  */
 export function sqsFetch(
   options: string | SqsFetchOptions,
-  more?: Omit<SqsFetchOptions, "url"> | number,
+  more?: Omit<SqsFetchOptions, "url">,
 ): Transport {
   const resolved = resolveFetchOptions(urlAndOptions<SqsFetchOptions>(options, more));
   const capabilities = sqsCapabilities(resolved);

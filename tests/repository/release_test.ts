@@ -14,7 +14,7 @@ import {
   rewriteForRegistry,
   unpublishedPages,
 } from "../../tools/release/publication.ts";
-import { describesPastReleases, readTexts } from "../../tools/release/texts.ts";
+import { describesPastReleases, readTexts, UPGRADE_PAGE } from "../../tools/release/texts.ts";
 import {
   filesWithOtherVersion,
   findTagMismatches,
@@ -26,7 +26,10 @@ import { test } from "../fixtures/harness.ts";
 const REPOSITORY = "https://example.com/owner/bq";
 const DATE = "2030-01-02";
 const { version } = packages()[0]!.config;
-const texts = new Map(readTexts()).set("CHANGELOG.md", `## Unreleased\n\n## ${version}\n`);
+// A release's own commit has no `Unreleased` section, and its notes start from the release before.
+const texts = new Map(readTexts())
+  .set("CHANGELOG.md", `## Unreleased\n\n## ${version}\n`)
+  .set(UPGRADE_PAGE, `## From ${version}\n`);
 
 test("every manifest and page names the current version", () => {
   assert.deepEqual(filesWithOtherVersion(texts, version), []);
@@ -45,68 +48,21 @@ test("a release leaves the old version only where earlier releases are the subje
   assert.deepEqual(findTagMismatches(released, "v99.0.0"), []);
 });
 
-const PAGE = "docs/upgrading.md";
-const OLDER_PAGE = "docs/upgrading-older.md";
+test("a release keeps its upgrade notes, even where they name a package's version", () => {
+  const notes = `## From ${version}\n\n- Replace @bq/core@${version}.\n`;
 
-test("a release moves only the previous upgrade steps to the older page, and links them", () => {
-  const page = [
-    "## From 1.2.0",
-    "**Risks to data:** Lost rows.",
-    "### Before you deploy",
-    "- Add the index.",
-    "### What behaves differently",
-    "- A stop is faster.",
-    "### Saved filters",
-    "Rewrite them.",
-    "## Older releases\n",
-  ].join("\n\n");
-  const before = new Map(texts)
-    .set(PAGE, page)
-    .set(OLDER_PAGE, "# Older\n\n## From 1.1.0\n")
-    .set("docs/a.md", "[steps](upgrading.md#from-120)");
+  const released = withVersion(new Map(texts).set(UPGRADE_PAGE, notes), "99.0.0", DATE);
 
-  const after = withVersion(before, "99.0.0", DATE);
-
-  assert.equal(
-    after.get(OLDER_PAGE),
-    "# Older\n\n## From 1.2.0\n\n- Add the index.\n\n### Saved filters\n\nRewrite them.\n\n" +
-      "## From 1.1.0\n",
-  );
-  assert.deepEqual(after.get(PAGE)!.match(/^## .*/gm), ["## From 99.0.0", "## Older releases"]);
-  assert.equal(after.get("docs/a.md"), "[steps](upgrading-older.md#from-120)");
+  assert.equal(released.get(UPGRADE_PAGE), notes);
 });
 
-test("two releases in a row archive the real upgrade steps, and then an unedited section", () => {
-  const first = withVersion(texts, "99.0.0", DATE);
-  const second = withVersion(new Map(first).set("CHANGELOG.md", "## Unreleased"), "99.1.0", DATE);
+test("withVersion() throws if the upgrade notes do not start from the last release", () => {
+  const stale = new Map(texts).set(UPGRADE_PAGE, "## From 0.0.1\n");
 
-  const olderPage = second.get(OLDER_PAGE)!;
-  const [, newest, previous] = olderPage.split(/^(?=## )/m);
-  assert.equal(newest, "## From 99.0.0\n\nThere is nothing to do.\n\n");
-  assert.ok(previous!.startsWith(`## From ${version}\n`), previous);
-  assert.doesNotMatch(olderPage, /What behaves differently|Risks to data:/);
-});
-
-const INCOMPLETE_UPGRADE_PAGES = [
-  {
-    what: "section for the current version",
-    removed: `## From ${version}`,
-    error: /has no section 'From X\.Y\.Z'/,
-  },
-  {
-    what: "heading for the steps",
-    removed: "### Before you deploy",
-    error: /has no heading 'Before you deploy'/,
-  },
-];
-
-for (const { what, removed, error } of INCOMPLETE_UPGRADE_PAGES) {
-  test(`withVersion() throws if docs/upgrading.md has no ${what}`, () => {
-    const page = texts.get(PAGE)!;
-    const changed = new Map(texts).set(PAGE, page.replace(removed, ""));
-    assert.throws(() => withVersion(changed, "99.0.0", DATE), error);
+  assert.throws(() => withVersion(stale, "99.0.0", DATE), {
+    message: `Cannot release 99.0.0: docs/upgrading.md has no section 'From ${version}'`,
   });
-}
+});
 
 test("findTagMismatches() reports files with another version, and an undated changelog", () => {
   const mismatches = findTagMismatches(texts, "v99.0.0").join("\n");

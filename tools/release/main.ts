@@ -1,7 +1,7 @@
 /**
  * Prepares the files of a release, as `CONTRIBUTING.md` describes. It never commits or publishes.
  *
- * - `deno task release X.Y.Z` sets the version, dates the changelog and moves the upgrade steps.
+ * - `deno task release X.Y.Z` sets the version and dates the changelog.
  * - `--registry <repository URL>` rewrites the docs for the first publication to JSR.
  * - `--check vX.Y.Z` fails unless both steps have been done for that tag.
  *

@@ -11,7 +11,6 @@ import { packages, root } from "../shell.ts";
 export type FileContents = ReadonlyMap<string, string>;
 
 export const UPGRADE_PAGE = "docs/upgrading.md";
-export const OLDER_UPGRADES_PAGE = "docs/upgrading-older.md";
 
 /** Reads the package manifests, the CLI's version file and every Markdown page. */
 export function readTexts(): FileContents {
@@ -32,5 +31,5 @@ export function mapTexts(
 
 /** Reports whether a page describes earlier releases, and so must keep its old wording. */
 export function describesPastReleases(path: string): boolean {
-  return ["CHANGELOG.md", UPGRADE_PAGE, OLDER_UPGRADES_PAGE].includes(path);
+  return ["CHANGELOG.md", UPGRADE_PAGE].includes(path);
 }

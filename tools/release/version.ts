@@ -4,8 +4,7 @@
  * @module
  */
 
-import { describesPastReleases, type FileContents, mapTexts } from "./texts.ts";
-import { archiveUpgradeSteps } from "./upgrade_steps.ts";
+import { describesPastReleases, type FileContents, mapTexts, UPGRADE_PAGE } from "./texts.ts";
 
 /** For each file extension, matches the text that directly precedes one of our version numbers. */
 const VERSION_PREFIXES: Readonly<Record<string, RegExp>> = {
@@ -16,8 +15,8 @@ const VERSION_PREFIXES: Readonly<Record<string, RegExp>> = {
 const UNRELEASED_HEADING = /^## Unreleased$/m;
 
 /**
- * Returns the files with the new version, the changelog's `Unreleased` section dated, and the
- * previous release's upgrade steps moved to the page of older releases.
+ * Returns the files with the new version, and the changelog's `Unreleased` section dated. The
+ * upgrade notes stay as they are, because each release's commit keeps its own.
  */
 export function withVersion(texts: FileContents, version: string, date: string): FileContents {
   if (!/^\d+\.\d+\.\d+$/.test(version)) {
@@ -26,8 +25,14 @@ export function withVersion(texts: FileContents, version: string, date: string):
   if (!UNRELEASED_HEADING.test(texts.get("CHANGELOG.md")!)) {
     throw new Error(`Cannot release ${version}: CHANGELOG.md has no section 'Unreleased'`);
   }
+  const upgradeHeading = `From ${JSON.parse(texts.get("deno.json")!).version}`;
+  if (!texts.get(UPGRADE_PAGE)!.includes(`## ${upgradeHeading}\n`)) {
+    throw new Error(
+      `Cannot release ${version}: ${UPGRADE_PAGE} has no section '${upgradeHeading}'`,
+    );
+  }
   return mapTexts(
-    archiveUpgradeSteps(texts, version),
+    texts,
     (text, path) =>
       path === "CHANGELOG.md"
         ? text.replace(UNRELEASED_HEADING, `## ${version}, ${date}`)

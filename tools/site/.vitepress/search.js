@@ -67,7 +67,7 @@ function tokenizeQuery(query) {
  * @type {(url: string) => number}
  */
 function pageWeight(url) {
-  if (/CHANGELOG|upgrading|deprecated|reference\/api|docs\/README/.test(url)) return 0.2;
+  if (/CHANGELOG|upgrading|reference\/api|docs\/README/.test(url)) return 0.2;
   return /\/docs\/(guides|operations)\//.test(url) ? 1.8 : 1;
 }
 

@@ -20,7 +20,7 @@ async function assertCompiles(files: readonly string[]) {
   assert.equal(code, 0, output);
 }
 
-test("the programs of earlier releases still compile", async () => {
+test("the tests of stored data and public names compile", async () => {
   await assertCompiles(filesIn("tests/compat", ".ts"));
 }, OPTIONS);
 

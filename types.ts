@@ -38,8 +38,6 @@ export type {
   RateLimitOptions,
   RateLimitRequest,
   RateLimitStore,
-  ReportedHealth,
-  ReportedQueueHealth,
   RetryOptions,
   SendOptions,
   Stall,

@@ -8,11 +8,7 @@
 // Contract: C11.
 export const SCHEMA_VERSION = 1 as const;
 
-/**
- * The value that this library writes to `meta.lang` and `dead_letter.lang`, on every platform.
- *
- * @internal Exported for the packages of this library.
- */
+/** The value that this library writes to `meta.lang` and `dead_letter.lang`, on every platform. */
 // Contract: C7.
 export const SOURCE_LANG = "node" as const;
 

@@ -15,8 +15,6 @@ import type { DeadLetter, IncomingEnvelope } from "./envelope.ts";
 
 /**
  * Input of {@linkcode deadLetterBlock}.
- *
- * @internal Exported for the packages of this library.
  */
 export interface DeadLetterOptions {
   /** Why the message is dead-lettered: `failed`, `unknown_urn` or `poison`. */
@@ -115,7 +113,6 @@ export function annotate<E extends IncomingEnvelope>(
  *
  * @param options What happened to the message.
  * @returns The block. Its `error` and `exception` are null only if `options.error` is null.
- * @internal Exported for the packages of this library.
  */
 // Contract: C101, C102, C108.
 export function deadLetterBlock(options: DeadLetterOptions): DeadLetter {

@@ -53,23 +53,6 @@ export function sanitizeHeaders(
 }
 
 /**
- * Merges a message's own headers with the transport's headers, which repeat envelope fields so that
- * the broker can see them. If a name is in both maps, the transport's header wins.
- *
- * @param riders The message's own headers. They pass through `sanitizeHeaders`.
- * @param contract The transport's copies of envelope fields, which are used unchanged.
- * @returns A new map without a prototype.
- * @internal Exported for the packages of this library.
- */
-// Contract: C304, G6.
-export function mergeHeaders(
-  riders: Readonly<Record<string, unknown>> | null | undefined,
-  contract: HeaderCarrier,
-): HeaderCarrier {
-  return Object.assign(sanitizeHeaders(riders) as Record<string, string>, contract);
-}
-
-/**
  * Returns the headers for a dead letter: the delivery's headers without the replay marker. The
  * marker is removed so that a later redrive runs the side effects, unless it asks to skip them.
  *

@@ -12,15 +12,8 @@ export {
   EnvelopeCodec,
   type MakeOptions,
   type RejectReason,
-  SCHEMA_VERSION,
-  SOURCE_LANG,
 } from "./codec.ts";
-export {
-  annotate,
-  type AnnotateOptions,
-  deadLetterBlock,
-  type DeadLetterOptions,
-} from "./dead_letter.ts";
+export { annotate, type AnnotateOptions } from "./dead_letter.ts";
 export type {
   DeadLetter,
   Envelope,
@@ -40,8 +33,6 @@ export {
   type HeaderCarrier,
   isReplay,
 } from "./headers.ts";
-export { type IdentityVerdict, identityVerdict } from "./identity.ts";
-export { poisonBlock, type PoisonOptions, poisonRecord } from "./poison.ts";
 export type { HasTraceId, PolyglotMessage } from "./polyglot_message.ts";
 export { EnvelopeReading, readEnvelope, type ReadOptions, type Validation } from "./reading.ts";
-export { type Edit, reemit, reemitText, resetForRedrive } from "./splice.ts";
+export { resetForRedrive } from "./splice.ts";

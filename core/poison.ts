@@ -21,8 +21,6 @@ const CLOSE_OBJECT = 0x7d;
 
 /**
  * Input of {@linkcode poisonBlock}.
- *
- * @internal Exported for the packages of this library.
  */
 export interface PoisonOptions {
   /** Why the body cannot be handled. It must not quote the body. */
@@ -40,7 +38,6 @@ export interface PoisonOptions {
  *
  * @param options Why, where and when the message failed.
  * @returns The block, with `poison` as its reason.
- * @internal Exported for the packages of this library.
  */
 // Contract: C119.
 export function poisonBlock(options: PoisonOptions): DeadLetter {
@@ -62,19 +59,6 @@ export function poisonBlock(options: PoisonOptions): DeadLetter {
  * @param body The body, exactly as it was received.
  * @param block The value of the `dead_letter` field, from {@linkcode poisonBlock}.
  * @returns The body to publish to the dead-letter queue.
- *
- * @internal Exported for the packages of this library.
- *
- * @example Make the dead letter of a body that is not JSON
- * ```ts
- * import { poisonBlock, poisonRecord } from "@bq/core/codec";
- * import assert from "node:assert/strict";
- *
- * const cause = "the body is no JSON object";
- * const block = poisonBlock({ cause, originalQueue: "orders", attempts: 0, failedAtMs: 0 });
- * const record = poisonRecord(new TextEncoder().encode("not json"), block);
- * assert.equal(JSON.parse(new TextDecoder().decode(record)).raw, "not json");
- * ```
  */
 export function poisonRecord(body: Uint8Array, block: DeadLetter): Uint8Array<ArrayBuffer> {
   const deadLetterTail = `"dead_letter":${JSON.stringify(block)}}`;

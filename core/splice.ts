@@ -23,8 +23,6 @@ import { decodeUtf8, encodeUtf8, textOf } from "./text.ts";
 
 /**
  * The changes to make to a body.
- *
- * @internal
  */
 export interface Edit {
   /**
@@ -57,18 +55,6 @@ export interface Edit {
  * @param edit The new `attempts` or `dead_letter`.
  * @returns A new array. `body` is not modified.
  * @throws {BabelQueueError} `invalid_envelope` if the body is not a single JSON object.
- *
- * @internal Exported for the packages of this library.
- *
- * @example Count a delivery
- * ```ts
- * import { reemit } from "@bq/core/codec";
- * import assert from "node:assert/strict";
- *
- * const body = new TextEncoder().encode('{"job":"u","data":{"n":1.0},"attempts":0}');
- * const retry = new TextDecoder().decode(reemit(body, { attempts: 1 }));
- * assert.equal(retry, '{"job":"u","data":{"n":1.0},"attempts":1}');
- * ```
  */
 // Contract: C56, C60, C61, C65.
 export function reemit(body: Uint8Array, edit: Edit): Uint8Array<ArrayBuffer> {
@@ -82,7 +68,6 @@ export function reemit(body: Uint8Array, edit: Edit): Uint8Array<ArrayBuffer> {
  * `job`, removes forbidden fields, and preserves the rest of the text.
  *
  * @throws {BabelQueueError} `invalid_envelope` if the body is not a single JSON object.
- * @internal
  */
 export function reemitText(body: string, edit: Edit): string {
   const countStart = edit.canonical === true ? findCountInText(body) : 0;

@@ -20,7 +20,7 @@ import { Marks } from "./places.ts";
 
 /** Field names that suggest personal data, as in the BabelQueue contract's own audit. */
 // An audit lists unmarked fields whose names sound personal. Contract: C276.
-export const PERSONAL_NAMES: RegExp =
+const PERSONAL_NAMES: RegExp =
   /email|e_mail|mail|ssn|phone|msisdn|tckn|national_id|passport|iban|credit_card|card_number|cvv|address|birth|dob/i;
 
 /**
@@ -68,7 +68,8 @@ function maskValue(value: unknown): string {
  * is not listed itself, but its fields are checked.
  *
  * @param schema The JSON Schema.
- * @param names Matches the names that suggest personal data.
+ * @param names Matches the names that suggest personal data. The default matches names such as
+ *   `email`, `phone`, `iban` and `address`.
  * @returns The paths of these fields, sorted. Some can be missing if the schema has more than
  *   10,000 paths.
  *

@@ -21,6 +21,6 @@
 export { AesGcmCipher, type AesKey, type Cipher, keyRing, type KeyRingOptions } from "./cipher.ts";
 export { DecryptError, InvalidKeySizeError, MalformedCiphertextError } from "../core/errors.ts";
 export { type MarkedSchema, type SensitivePath, sensitivePaths } from "./marked_values.ts";
-export { audit, mask, PERSONAL_NAMES } from "./mask.ts";
+export { audit, mask } from "./mask.ts";
 export { gdpr, type GdprOptions } from "./plugin.ts";
 export { protect, unprotect, type UnprotectOptions } from "./protect.ts";

@@ -46,7 +46,7 @@ export class NestWorker {
     }
     const runOptions = worker === true ? {} : worker;
     const { queue, queues } = runOptions;
-    const summary = this.#bq.internals.summary!();
+    const summary = this.#bq.internals.summary();
     // A worker drops the messages that it has no handler for.
     if (summary.queues.length === 0) refuse(START, "no provider has a method with @Handle");
     const listed = (Array.isArray(queues) ? queues : Object.keys(queues ?? {})).concat(queue ?? []);

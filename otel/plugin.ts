@@ -52,6 +52,7 @@ import {
 } from "../internal/util/trace_context.ts";
 import { chooseParentContext, standInProducerSpanOf } from "./parent.ts";
 import { type OtelSetup, watchRepeat } from "./repeated.ts";
+import { checkOptions, type OptionCheck } from "../internal/util/option_checks.ts";
 import { firstOf } from "../internal/util/timeouts.ts";
 
 /** Options for {@linkcode otel}. */
@@ -92,16 +93,18 @@ export interface OtelOptions extends ShapeOptions {
 /** Maximum number of hashed trace ids that one plugin warns about. */
 const MAX_TRACE_ID_WARNINGS = 1_024;
 
-/** An unknown option causes only a warning, because earlier releases accepted it. */
-const KNOWN_OPTIONS: readonly string[] = [
-  "contract",
-  "system",
-  "consumerGroup",
-  "tracer",
-  "meter",
-  "relation",
-  "detail",
-] satisfies (keyof OtelOptions)[];
+/** For an option whose value is checked by `Conventions`, or is an object of the user's SDK. */
+const anyValue: OptionCheck = () => {};
+
+const OPTION_CHECKS: Readonly<Record<keyof OtelOptions, OptionCheck>> = {
+  contract: anyValue,
+  system: anyValue,
+  consumerGroup: anyValue,
+  tracer: anyValue,
+  meter: anyValue,
+  relation: (name, value) => checkOneOf(name, value as string, "parent", "link"),
+  detail: (name, value) => checkOneOf(name, value as string, "messages", "all"),
+};
 
 /**
  * Creates a plugin that records a client's traces and metrics with OpenTelemetry.
@@ -126,7 +129,8 @@ const KNOWN_OPTIONS: readonly string[] = [
  *
  * @param options The naming, the tracer and meter, and which spans to create.
  * @returns The plugin.
- * @throws {BabelQueueError} `invalid_option` for an unknown `contract`, `relation` or `detail`.
+ * @throws {BabelQueueError} `invalid_option` for an unknown option, or an unknown value of
+ *   `contract`, `relation` or `detail`.
  *
  * @example
  * ```ts
@@ -141,9 +145,7 @@ const KNOWN_OPTIONS: readonly string[] = [
  */
 // Implements the contract's rules for OpenTelemetry. Contract: C237–C253.
 export function otel(options: OtelOptions = {}): Plugin {
-  const { relation = "parent", detail = "messages" } = options;
-  checkOneOf("relation", relation, "parent", "link");
-  checkOneOf("detail", detail, "messages", "all");
+  const { relation = "parent", detail = "messages" } = checkOptions(options, OPTION_CHECKS);
   const conventions = new Conventions(options);
   const { schemaUrl } = conventions.table;
   const hasExplicitTracerOrMeter = options.tracer !== undefined || options.meter !== undefined;
@@ -190,12 +192,6 @@ export function otel(options: OtelOptions = {}): Plugin {
     attach(client): void {
       conventions.addTransport(client.transport);
       emit = client.emit;
-      for (const name of Object.keys(options).filter((name) => !KNOWN_OPTIONS.includes(name))) {
-        const message = `otel() has no option '${name}'; valid options are ${
-          KNOWN_OPTIONS.join(", ")
-        }`;
-        emit({ level: "warn", type: "warning", code: "optionIgnored", message });
-      }
     },
     active: () => hasExplicitTracerOrMeter || isRegistered(),
     publish: async (message, next) => {

@@ -9,18 +9,17 @@
 import { BabelQueueError } from "../core/errors.ts";
 import { orUndefined } from "../core/thrown.ts";
 import { refuseTransaction } from "../internal/sql/executor.ts";
-import {
-  type MysqlConnection,
-  mysqlRunner,
-  type PgConnection,
-  pgRunner,
-  type PostgresConnection,
-  postgresRunner,
-  type SqlDialect,
-  type SqliteDatabase,
-  sqliteRunner,
-  type SqlRunner,
+import type {
+  MysqlConnection,
+  PgConnection,
+  PostgresConnection,
+  SqlDialect,
+  SqliteDatabase,
+  SqlRunner,
 } from "../internal/sql/mod.ts";
+import { mysqlRunner } from "../internal/sql/mysql.ts";
+import { pgRunner, postgresRunner } from "../internal/sql/postgres.ts";
+import { sqliteRunner } from "../internal/sql/sqlite.ts";
 import { connectToPool } from "../internal/util/sql_errors.ts";
 import { firstOf } from "../internal/util/timeouts.ts";
 import { batchClientName } from "./http_clients.ts";

@@ -38,7 +38,8 @@
  * @module
  */
 
-import { EnvelopeCodec, readEnvelope, reemit } from "@bq/core/codec";
+import { EnvelopeCodec, readEnvelope } from "@bq/core/codec";
+import { reemit } from "../../core/splice.ts";
 import { EncodeMemo, encodeNew } from "../../core/encode.ts";
 import { keep, platform, ratio, report } from "../support/measure.ts";
 import { type BodyKind, createBodySource, NON_CANONICAL_KINDS, ROW_KINDS } from "./bodies.ts";

@@ -170,7 +170,7 @@ export async function runWithClaim(
  * user's middleware.
  */
 function pauseTimeoutDuring(ctx: HandlerContext, write: Promise<void>): Promise<void> {
-  return isWorkerContext(ctx) ? ctx["~run"].untimed?.(write) ?? write : write;
+  return isWorkerContext(ctx) ? ctx["~run"].untimed(write) : write;
 }
 
 /**

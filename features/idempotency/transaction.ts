@@ -120,7 +120,7 @@ export function withTransaction<
     }
     // After a conflict, a `RerunError` asks the worker to rerun the message with freshly decoded
     // data. User code may have caught that error, and be calling again with the modified data.
-    if (isWorkerContext(ctx)) ctx["~run"].throwIfRerunRequested?.();
+    if (isWorkerContext(ctx)) ctx["~run"].throwIfRerunRequested();
     let result: unknown;
     let handlerRan = false;
     const runHandler = async (tx: SqlTransaction<Client>): Promise<void> => {

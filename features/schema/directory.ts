@@ -83,6 +83,7 @@ export function directoryProvider(path: string): RegistryProvider {
  * @returns The schema, with the referenced files embedded under its `$defs`.
  * @throws {BabelQueueError} `invalid_option` if a file is missing or does not contain a JSON
  *   object; `unsupported` on a platform without a file system.
+ * @internal Exported for the packages of this library.
  */
 export function schemaFile(path: string): JsonSchema {
   return readBundledSchema(

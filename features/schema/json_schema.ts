@@ -16,7 +16,7 @@ export type JsonSchema = { readonly [keyword: string]: unknown };
 
 /** The reason why data does not satisfy a schema. */
 // A violation is reported as `<path>: <reason>`. Contract: C283.
-export type ViolationReason =
+type ViolationReason =
   | "wrong_const"
   | "not_in_enum"
   | "not_an_object"

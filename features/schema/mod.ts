@@ -28,7 +28,7 @@
 export { check, validate, wrap } from "./check.ts";
 export { contractsModule } from "./generate_module.ts";
 export { directoryProvider, type RegistryProvider, schemaFile } from "./directory.ts";
-export { type JsonSchema, validateSchema, type ViolationReason } from "./json_schema.ts";
+export { type JsonSchema, validateSchema } from "./json_schema.ts";
 export type { SchemaOptions } from "./options.ts";
 export { schema } from "./plugin.ts";
 export { mapProvider, type SchemaProvider } from "./provider.ts";

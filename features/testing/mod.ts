@@ -14,7 +14,6 @@ export {
   type WaitForOptions,
 } from "./recorder.ts";
 export { inject, type InjectOptions } from "./inject.ts";
-export { settleOne } from "./settle_one.ts";
 export { drain, type DrainOptions } from "./drain.ts";
 export {
   type HarnessTransportOptions,
@@ -23,11 +22,3 @@ export {
   testTransport,
   type TransportHarness,
 } from "./suite/test_transport.ts";
-export {
-  decide,
-  type DecideOptions,
-  type Decision,
-  type FailedWrite,
-  type Outcome,
-  type Subject,
-} from "../../runtime/delivery/decide.ts";

@@ -207,7 +207,7 @@ export async function receivePushed(
   const { onWaited, ...pushOptions } = checkOptions(options, checks);
   if (!Array.isArray(messages)) refuseOption("messages", messages, "an array");
   // Throws if a client option, such as `concurrency.fair`, cannot work with pushed messages.
-  bq.internals.assertPushable?.();
+  bq.internals.assertPushable();
   const pushed = Array.from(messages, checkMessage);
   // A message that the worker does not settle stays with the sender.
   const results: PushResult[] = pushed.map(() => RETRY_NOW);

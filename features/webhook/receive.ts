@@ -134,7 +134,7 @@ export async function receiveWebhook(
   if (typeof replayCache?.claim !== "function") {
     refuseOption("replayCache", replayCache, "a store from @bq/core/idempotency");
   }
-  bq.internals.assertPushable?.();
+  bq.internals.assertPushable();
   if (!isUsableRequest(request)) refuseRequest("receive the webhook");
   if (request.bodyUsed) {
     const message = "Cannot verify the request: its body has already been read; " +

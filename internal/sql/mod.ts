@@ -25,31 +25,22 @@ export type {
   SqlTransactionOptions,
   SqlValue,
 } from "./executor.ts";
-export {
-  type MysqlConnection,
-  mysqlExecutor,
-  type MysqlPool,
-  type MysqlPooled,
-  mysqlRunner,
-} from "./mysql.ts";
+export { type MysqlConnection, mysqlExecutor, type MysqlPool, type MysqlPooled } from "./mysql.ts";
 export {
   type PgConnection,
   pgExecutor,
   type PgPool,
   type PgPooled,
-  pgRunner,
   type PostgresClient,
   type PostgresConnection,
   postgresExecutor,
   type PostgresRows,
-  postgresRunner,
   type PostgresTransaction,
 } from "./postgres.ts";
 export { drizzleRunner, kyselyRunner, type SqlTag } from "./query_builders.ts";
 export {
   type SqliteDatabase,
   sqliteExecutor,
-  sqliteRunner,
   type SqliteStatement,
   type SqliteValue,
 } from "./sqlite.ts";

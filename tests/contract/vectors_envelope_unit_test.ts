@@ -14,7 +14,7 @@ import { bytes, text } from "../fixtures/bytes.ts";
 import { EnvelopeCodec } from "../../core/codec.ts";
 import type { Envelope } from "../../core/envelope.ts";
 import { BabelQueueError, EnvelopeKeyError } from "../../core/errors.ts";
-import { identityVerdict } from "../../core/identity.ts";
+import { identityVerdict } from "../fixtures/identity_verdict.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import { reemit } from "../../core/splice.ts";
 import { test } from "../fixtures/harness.ts";

@@ -13,7 +13,7 @@
 import assert from "node:assert/strict";
 import { bytes } from "../fixtures/bytes.ts";
 import { versionGate } from "../../core/version_gate.ts";
-import { mergeHeaders, sanitizeHeaders } from "../../core/headers.ts";
+import { sanitizeHeaders } from "../../core/headers.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
 import { POLICIES } from "./decisions.ts";
@@ -31,15 +31,8 @@ import {
 
 const sortedEntries = (headers: object): [string, unknown][] => Object.entries(headers).sort();
 
-/** A message's own headers. The transport also sets `bq-job`. */
+/** A message's own headers. */
 const USER_HEADERS = { "": "x", a: "", traceparent: SAMPLE_TRACEPARENT, "bq-job": "evil" };
-
-test("mergeHeaders() prefers the transport's header, and drops empty names and values", () => {
-  assert.deepEqual(sortedEntries(mergeHeaders(USER_HEADERS, { "bq-job": SAMPLE_URN })), [
-    ["bq-job", SAMPLE_URN],
-    ["traceparent", SAMPLE_TRACEPARENT],
-  ]);
-});
 
 test("sanitizeHeaders() drops empty names and values, and keeps the other headers", () => {
   assert.deepEqual(sortedEntries(sanitizeHeaders(USER_HEADERS)), [
@@ -48,9 +41,8 @@ test("sanitizeHeaders() drops empty names and values, and keeps the other header
   ]);
 });
 
-test("sanitizeHeaders() and mergeHeaders() return no headers if the only value is empty", () => {
+test("sanitizeHeaders() returns no headers if the only value is empty", () => {
   assert.deepEqual(sortedEntries(sanitizeHeaders({ a: "" })), []);
-  assert.deepEqual(sortedEntries(mergeHeaders({ a: "" }, {})), []);
 });
 
 // A version passes if it is absent, blank or exactly 1.

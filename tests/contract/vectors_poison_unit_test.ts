@@ -16,7 +16,7 @@
 
 import assert from "node:assert/strict";
 import { bytes, text } from "../fixtures/bytes.ts";
-import { identityVerdict } from "../../core/identity.ts";
+import { identityVerdict } from "../fixtures/identity_verdict.ts";
 import { reemit } from "../../core/splice.ts";
 import { test } from "../fixtures/harness.ts";
 import { POLICIES } from "./decisions.ts";

@@ -15,7 +15,6 @@ import {
   HEADER_TRACEPARENT,
   HEADER_TRACESTATE,
   isReplay,
-  mergeHeaders,
   sanitizeHeaders,
 } from "../../core/headers.ts";
 import { test } from "../fixtures/harness.ts";
@@ -68,28 +67,6 @@ test("sanitizeHeaders() treats __proto__ and constructor as ordinary names", () 
   const clean = sanitizeHeaders(JSON.parse('{"__proto__":"x","constructor":"y"}'));
   assert.deepEqual(Object.keys(clean), ["__proto__", "constructor"]);
   assert.equal(clean["toString"], undefined);
-});
-
-// Contract: C304, G6.
-test("mergeHeaders() prefers the transport's header to a message header with the same name", () => {
-  const messageHeaders = { "": "x", a: "", traceparent: TRACEPARENT, "bq-job": "evil" };
-  const merged = mergeHeaders(
-    messageHeaders,
-    withoutPrototype({ "bq-job": "urn:babel:shop:paid" }),
-  );
-  assert.deepEqual(
-    merged,
-    withoutPrototype({ traceparent: TRACEPARENT, "bq-job": "urn:babel:shop:paid" }),
-  );
-  assert.equal(messageHeaders["bq-job"], "evil");
-});
-
-// Contract: C304, G6.
-test("mergeHeaders() treats message headers with only empty values like null", () => {
-  assert.deepEqual(
-    mergeHeaders({ a: "" }, withoutPrototype({ k: "v" })),
-    mergeHeaders(null, withoutPrototype({ k: "v" })),
-  );
 });
 
 // Contract: C199, G7.

@@ -9,7 +9,7 @@
 
 import assert from "node:assert/strict";
 import { bytes } from "../fixtures/bytes.ts";
-import { identityVerdict } from "../../core/identity.ts";
+import { identityVerdict } from "../fixtures/identity_verdict.ts";
 import { poisonBlock, poisonRecord } from "../../core/poison.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import { reemit } from "../../core/splice.ts";

@@ -10,7 +10,7 @@
 
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { poisonBlock, poisonRecord } from "@bq/core/codec";
+import { poisonBlock, poisonRecord } from "../../core/poison.ts";
 import { countFaultOf } from "../../core/body_count.ts";
 import { DEFAULT_LIMITS, findExceededLimit, hasTooManyValues } from "../../core/limits.ts";
 import { everyPiece } from "../../core/pieces.ts";

@@ -12,7 +12,7 @@ import { inspect } from "node:util";
 import { EnvelopeCodec } from "../../core/codec.ts";
 import { annotate } from "../../core/dead_letter.ts";
 import { encodeNew } from "../../core/encode.ts";
-import { mergeHeaders, recordHeaders, sanitizeHeaders } from "../../core/headers.ts";
+import { recordHeaders, sanitizeHeaders } from "../../core/headers.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
 
@@ -136,7 +136,6 @@ for (const installsAccessor of [true, false]) {
     const headers = JSON.parse(`{"${PROTO}":"x","bq-replay-bypass":"1","tenant":"7"}`);
     const clean = sanitizeHeaders(headers);
     assertProtoField(clean, "x", { prototype: null });
-    assertProtoField(mergeHeaders(headers, { job: "u" }), "x", { prototype: null });
     assertProtoField(recordHeaders(clean), "x", { prototype: null });
   });
 }

@@ -12,7 +12,7 @@
 
 import assert from "node:assert/strict";
 import { bytes } from "../fixtures/bytes.ts";
-import { identityVerdict } from "../../core/identity.ts";
+import { identityVerdict } from "../fixtures/identity_verdict.ts";
 import { readEnvelope, type Validation } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
 import { canonicalBodies } from "./documents.ts";

@@ -12,7 +12,8 @@
 
 import assert from "node:assert/strict";
 import { defineMessage } from "../../mod.ts";
-import { Outbox, OutboxRelay, sqliteRunner } from "../../outbox/mod.ts";
+import { Outbox, OutboxRelay } from "../../outbox/mod.ts";
+import { sqliteRunner } from "../../internal/sql/sqlite.ts";
 import { type Fixture, URN, withOutbox } from "./fixture.ts";
 
 /** A definition with an asynchronous schema, which rejects a negative `n`. */

@@ -5,13 +5,9 @@
  * @module
  */
 
-import {
-  EnvelopeCodec,
-  type EnvelopeWarning,
-  identityVerdict,
-  readEnvelope,
-  reemit,
-} from "@bq/core/codec";
+import { EnvelopeCodec, type EnvelopeWarning, readEnvelope } from "@bq/core/codec";
+import { identityVerdict } from "../../fixtures/identity_verdict.ts";
+import { reemit } from "../../../core/splice.ts";
 import { strictText } from "../../fixtures/bytes.ts";
 import { clampAttempts, reconcile } from "../../../core/attempts.ts";
 import { type Node, parseJson } from "../../core/reference.ts";

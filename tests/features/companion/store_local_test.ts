@@ -15,7 +15,7 @@ import {
   sqlCompanion,
   sqlCompanionDdl,
 } from "@bq/core/companion";
-import { sqliteRunner } from "@bq/core/sql";
+import { sqliteRunner } from "../../../internal/sql/sqlite.ts";
 import assert from "node:assert/strict";
 import process from "node:process";
 import { SqlCompanionStore } from "../../../features/companion/sql/sql_store.ts";

@@ -13,7 +13,8 @@
 import assert from "node:assert/strict";
 import { pipeline } from "node:stream/promises";
 import { systemClock } from "@bq/core/codec";
-import { postgresExecutor, postgresRunner } from "@bq/core/sql";
+import { postgresExecutor } from "@bq/core/sql";
+import { postgresRunner } from "../../../internal/sql/postgres.ts";
 import postgres from "postgres";
 import { boundedTransaction } from "../../../features/idempotency/bounded_transaction.ts";
 import { clientsOfFile, tableName } from "../../fixtures/databases.ts";

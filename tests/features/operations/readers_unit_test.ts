@@ -13,7 +13,7 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue, ConnectionError, memory } from "@bq/core";
-import { poisonBlock, poisonRecord } from "@bq/core/codec";
+import { poisonBlock, poisonRecord } from "../../../core/poison.ts";
 import { Jobs } from "@bq/core/jobs";
 import * as operations from "@bq/core/operations";
 import { foldError } from "../../../features/operations/model/fold_error.ts";

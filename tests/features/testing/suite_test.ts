@@ -19,8 +19,9 @@ import {
   type Transport,
 } from "@bq/core/transport";
 import { memory, MemoryStore } from "@bq/core";
-import { reemit } from "@bq/core/codec";
-import { settleOne, type SuiteFeatures, testTransport } from "@bq/core/testing";
+import { reemit } from "../../../core/splice.ts";
+import { type SuiteFeatures, testTransport } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 

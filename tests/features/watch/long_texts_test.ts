@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { Console } from "node:console";
 import { Writable } from "node:stream";
 import { type BabelQueueEvent, logEvents } from "@bq/core";
-import { deadLetterBlock } from "@bq/core/codec";
+import { deadLetterBlock } from "../../../core/dead_letter.ts";
 import { pino } from "pino";
 import { redact } from "../../../cli/text/secrets.ts";
 import { truncateText } from "../../../core/shorten.ts";

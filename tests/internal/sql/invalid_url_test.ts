@@ -10,7 +10,8 @@
 import assert from "node:assert/strict";
 import { inspect } from "node:util";
 import { postgresStore } from "@bq/core/outbox";
-import { drizzleRunner, kyselyRunner, pgExecutor, pgRunner } from "@bq/core/sql";
+import { drizzleRunner, kyselyRunner, pgExecutor } from "@bq/core/sql";
+import { pgRunner } from "../../../internal/sql/postgres.ts";
 import { sql as drizzleSql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { Kysely, PostgresDialect, sql as kyselySql } from "kysely";

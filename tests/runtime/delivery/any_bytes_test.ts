@@ -11,7 +11,8 @@
  */
 
 import assert from "node:assert/strict";
-import { EnvelopeCodec, readEnvelope, reemit } from "@bq/core/codec";
+import { EnvelopeCodec, readEnvelope } from "@bq/core/codec";
+import { reemit } from "../../../core/splice.ts";
 import fc from "fast-check";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import { canonicalBodies, documents } from "../../core/documents.ts";

@@ -11,7 +11,7 @@
 
 import assert from "node:assert/strict";
 import { RetryAfterError } from "@bq/core";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import rhea from "rhea";
 import { toDelivery, toMessage } from "../../../transports/artemis/message.ts";
 import { Received } from "../../../transports/artemis/wire/decode.ts";

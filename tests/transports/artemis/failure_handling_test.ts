@@ -32,7 +32,8 @@ import {
 import { freePort } from "../../fixtures/brokers/port.ts";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { fakeClock, recorder, settleOne } from "@bq/core/testing";
+import { fakeClock, recorder } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import { withFront } from "../../fixtures/front.ts";
 import { openTransport } from "./harness.ts";
 import { type Fixture, nativeText, withFixture } from "./fixture.ts";

@@ -15,7 +15,7 @@
 
 import assert from "node:assert/strict";
 import { inspect } from "node:util";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import { type Delivery, reconcile, versionGate } from "@bq/core/transport";
 import rhea from "rhea";
 import { bytes, text } from "../../fixtures/bytes.ts";

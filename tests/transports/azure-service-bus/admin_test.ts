@@ -12,7 +12,7 @@
 
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import { systemClock, type TransportEvent } from "@bq/core/transport";
 import { SAMPLE_BODY, SAMPLE_MESSAGE_ID, SAMPLE_URN } from "../../contract/vectors.ts";
 import { bodyText, bytes } from "../../fixtures/bytes.ts";

@@ -12,7 +12,7 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import { type Delivery, systemClock } from "@bq/core/transport";
 import rhea from "rhea";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";

@@ -14,7 +14,7 @@ import assert from "node:assert/strict";
 import { serviceBusRest } from "@bq/azure-service-bus/rest";
 import { NonRetriableError } from "@bq/core";
 import { redrive } from "@bq/core/redrive";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import { type Clock, isTooLargeError, systemClock, type TransportEvent } from "@bq/core/transport";
 import { receiveMessages } from "@bq/core/webhook";
 import { SAMPLE_BODY, SAMPLE_URN, sampleBodyWith } from "../../contract/vectors.ts";

@@ -11,7 +11,8 @@
 
 import assert from "node:assert/strict";
 import { SettleWriteError } from "@bq/core/transport";
-import { fakeClock, settleOne } from "@bq/core/testing";
+import { fakeClock } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import type { Publisher } from "../../../transports/kafka/publisher.ts";
 import { Reinjection } from "../../../transports/kafka/tiers/reinjector.ts";
 import { type ConsumerSetup, kafka, type KafkaClient } from "@bq/kafka";

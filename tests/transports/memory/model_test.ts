@@ -10,7 +10,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import fc from "fast-check";
 import { memory } from "@bq/core";
 import type { Clock, Delivery, Subscription } from "@bq/core/transport";

@@ -13,7 +13,8 @@
 
 import assert from "node:assert/strict";
 import { MemoryStore } from "@bq/core";
-import { fakeClock, settleOne } from "@bq/core/testing";
+import { fakeClock } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import { bodyText } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { assertReceives, memoryFixture, QUEUE } from "./fixture.ts";

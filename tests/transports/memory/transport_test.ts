@@ -9,7 +9,8 @@
 
 import assert from "node:assert/strict";
 import { memory, MemoryStore } from "@bq/core";
-import { fakeClock, settleOne } from "@bq/core/testing";
+import { fakeClock } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { assertReceives, memoryFixture, open, QUEUE } from "./fixture.ts";

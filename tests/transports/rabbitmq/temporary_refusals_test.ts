@@ -12,7 +12,7 @@
 
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import type { Delivery, PublishOutcome } from "@bq/core/transport";
 import amqp from "amqplib";
 import { SAMPLE_BODY } from "../../contract/vectors.ts";

@@ -10,7 +10,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import amqp from "amqplib";
 import { ConnectionError, RetryAfterError } from "@bq/core";
 import type { RabbitmqOptions } from "@bq/rabbitmq";

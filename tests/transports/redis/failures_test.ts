@@ -12,7 +12,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import { ConnectionError } from "@bq/core";
 import type { PublishOutcome } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";

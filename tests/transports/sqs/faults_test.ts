@@ -10,7 +10,8 @@
  */
 
 import assert from "node:assert/strict";
-import { fakeClock, settleOne } from "@bq/core/testing";
+import { fakeClock } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import { systemClock, type TransportEvent } from "@bq/core/transport";
 import { sqsFetch } from "@bq/sqs/fetch";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";

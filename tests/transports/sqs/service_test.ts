@@ -10,7 +10,8 @@
 
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
-import { fakeClock, settleOne } from "@bq/core/testing";
+import { fakeClock } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import { latch } from "../../fixtures/client.ts";
 import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";

@@ -14,7 +14,7 @@
 
 import assert from "node:assert/strict";
 import { RateLimitError } from "@bq/core";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import { systemClock } from "@bq/core/transport";
 import { sqsLambda, type SqsRecord, type SqsTransport } from "@bq/sqs";
 import { SAMPLE_URN } from "../../contract/vectors.ts";

@@ -10,7 +10,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { text } from "../../../fixtures/bytes.ts";
 import { versionGate } from "../../../../core/version_gate.ts";
 import { eventually } from "../../../fixtures/harness.ts";

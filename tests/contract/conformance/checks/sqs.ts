@@ -12,7 +12,8 @@
  */
 
 import assert from "node:assert/strict";
-import { fakeClock, settleOne } from "@bq/core/testing";
+import { fakeClock } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { text } from "../../../fixtures/bytes.ts";
 import { versionGate } from "../../../../core/version_gate.ts";
 import { BabelQueueError } from "@bq/core";

@@ -8,7 +8,7 @@
  */
 
 import { bytes } from "../../../fixtures/bytes.ts";
-import { identityVerdict } from "../../../../core/identity.ts";
+import { identityVerdict } from "../../../fixtures/identity_verdict.ts";
 import { readEnvelope } from "../../../../core/reading.ts";
 import { assertSameJson, member, string } from "../json.ts";
 import type { CaseCheck } from "../run.ts";

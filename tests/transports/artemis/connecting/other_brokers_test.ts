@@ -12,7 +12,8 @@
 import assert from "node:assert/strict";
 import { artemis } from "@bq/artemis";
 import type { Settlement } from "@bq/core/transport";
-import { settleOne, testTransport } from "@bq/core/testing";
+import { testTransport } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { freshQueue } from "../../../fixtures/queue_fixture.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import {

@@ -10,7 +10,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import type { Delivery, Settlement } from "@bq/core/transport";
 import { Receiver } from "../../../../transports/artemis/receiving/receiver.ts";
 import { bytes } from "../../../fixtures/bytes.ts";

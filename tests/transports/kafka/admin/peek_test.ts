@@ -9,7 +9,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { ConnectionError } from "@bq/core";
 import { type KafkaOptions, type KafkaTransport, platformaticClient } from "@bq/kafka";
 import type { Peeked } from "@bq/core/transport";

@@ -8,7 +8,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { kafka, type KafkaOptions, platformaticClient } from "@bq/kafka";
 import {
   absent,

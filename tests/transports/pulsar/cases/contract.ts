@@ -12,7 +12,7 @@
 
 import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { pulsar } from "@bq/pulsar";
 import {
   BODY_AFTER_ONE_ATTEMPT,

@@ -9,7 +9,8 @@
  */
 
 import assert from "node:assert/strict";
-import { fakeClock, settleOne } from "@bq/core/testing";
+import { fakeClock } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { bodyText, bytes } from "../../../fixtures/bytes.ts";
 import { eventually } from "../../../fixtures/harness.ts";

@@ -13,7 +13,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import type { Delivery, Subscription } from "@bq/core/transport";
 import type { PulsarSubscriptionType } from "@bq/pulsar";
 import { SAMPLE_URN } from "../../../contract/vectors.ts";

@@ -11,7 +11,8 @@
  */
 
 import { BabelQueue, PublishUncertainError } from "@bq/core";
-import { fakeClock, settleOne } from "@bq/core/testing";
+import { fakeClock } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { pulsar } from "@bq/pulsar";
 import assert from "node:assert/strict";
 import { proxyTest } from "../../../fixtures/chaos/fixture.ts";

@@ -12,7 +12,7 @@
 
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { pulsar } from "@bq/pulsar";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { bodyText, bytes } from "../../../fixtures/bytes.ts";

@@ -12,7 +12,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { Buffer } from "node:buffer";
 import { ConnectionError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";

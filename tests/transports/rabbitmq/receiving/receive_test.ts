@@ -9,7 +9,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import type { Delivery, Subscription } from "@bq/core/transport";
 import { bytes, latinText } from "../../../fixtures/bytes.ts";
 import {

@@ -9,7 +9,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import type { Delivery } from "@bq/core/transport";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { text } from "../../../fixtures/bytes.ts";

@@ -10,7 +10,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import type { Clock } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";
 import { redis } from "@bq/redis";

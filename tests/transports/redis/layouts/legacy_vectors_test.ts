@@ -12,10 +12,10 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { BabelQueue } from "@bq/core";
 import type { Delivery } from "@bq/core/transport";
-import { reemit } from "@bq/core/codec";
+import { reemit } from "../../../../core/splice.ts";
 import { redis } from "@bq/redis";
 import { bytes, latinText } from "../../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../../fixtures/brokers/mod.ts";

@@ -6,8 +6,8 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
-import { reemit } from "@bq/core/codec";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
+import { reemit } from "../../../../core/splice.ts";
 import type { Settlement } from "@bq/core/transport";
 import { latin, latinText } from "../../../fixtures/bytes.ts";
 import type { Fixture } from "../fixture.ts";

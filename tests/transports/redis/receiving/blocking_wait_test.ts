@@ -11,7 +11,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import type { Delivery, Subscription } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";
 import { redis, type RedisArgument, type RedisClient, type RedisOptions } from "@bq/redis";

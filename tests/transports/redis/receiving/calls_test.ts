@@ -10,7 +10,7 @@
 
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { BabelQueue } from "@bq/core";
 import type { Delivery, Subscription } from "@bq/core/transport";
 import { redis, type RedisArgument, type RedisClient } from "@bq/redis";

@@ -8,7 +8,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { setImmediate } from "node:timers";
 import type { Subscription } from "@bq/core/transport";
 import { redis, type RedisClient } from "@bq/redis";

@@ -8,7 +8,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import type { Clock } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";
 import { redis, type RedisTransport } from "@bq/redis";

@@ -11,7 +11,8 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
-import { fakeClock, recorder, settleOne } from "@bq/core/testing";
+import { fakeClock, recorder } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { redis } from "@bq/redis";
 import { latin, latinText } from "../../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../../fixtures/brokers/mod.ts";

@@ -81,4 +81,4 @@ export {
 } from "./runtime/mod.ts";
 export { memory, MemoryStore } from "./transports/memory/mod.ts";
 export { logEvents, monitor } from "./features/watch/mod.ts";
-export * from "./internal/compat/root.ts";
+export type { Transport } from "./transports/kit/mod.ts";

@@ -125,16 +125,6 @@ export class EnvelopeReading {
     return this.#validation;
   }
 
-  /**
-   * Returns the validation, with its `status` as `verdict`.
-   *
-   * @deprecated Use `validate()` and its `status`.
-   */
-  verdict(): Validation & { readonly verdict: Validation["status"] } {
-    const validation = this.validate();
-    return Object.assign(validation, { verdict: validation.status });
-  }
-
   #getRoutingFields(): RoutingFields {
     return this.#routingFields ??= routingFieldsOf(this.body);
   }

@@ -14,10 +14,6 @@
  * @module
  */
 
-import { withDeprecatedHealth } from "../internal/compat/health.ts";
-import { warnIfDataReplaced } from "../internal/compat/middleware.ts";
-import { adaptConsumerApi } from "../internal/compat/transport.ts";
-import type { Transport as DeprecatedTransport } from "../internal/compat/transport_types.ts";
 import { BabelQueueError } from "../core/errors.ts";
 import type { JsonObject } from "../core/envelope.ts";
 import { abortSignal, checkOptions } from "../internal/util/option_checks.ts";
@@ -50,7 +46,7 @@ import {
   obstacleToFairness,
 } from "./api/flow_options.ts";
 import { addPlugin, type HandlerRunner } from "./delivery/handler.ts";
-import type { ReportedHealth } from "./api/health.ts";
+import type { Health } from "./api/health.ts";
 import type { ClientInternals } from "./api/internals.ts";
 import { countQueue, type InspectionDeps, peekQueue } from "./inspect.ts";
 import { type MessageDefinition, queueOf } from "./api/message.ts";
@@ -61,14 +57,9 @@ import {
   resolveOptions,
 } from "./api/options.ts";
 import { retryDelayMs } from "./api/retry.ts";
-import {
-  attachPlugin,
-  isBuiltInObserver,
-  type Middleware,
-  type Plugin,
-  toPlugin,
-} from "./api/plugin.ts";
+import { isBuiltInObserver, type Middleware, type Plugin, toPlugin } from "./api/plugin.ts";
 import { watchMiddlewareForMissingNext, watchPublishForMissingNext } from "./api/missing_next.ts";
+import { warnIfDataReplaced } from "./api/replaced_data.ts";
 import { type AddedPlugins, registerPlugin } from "./api/repeated_plugins.ts";
 import type {
   PublishItem,
@@ -152,10 +143,7 @@ export class BabelQueue implements AsyncDisposable {
    * @param options Overrides for the default options.
    * @throws {BabelQueueError} `invalid_option` for an invalid option.
    */
-  constructor(transport: Transport, options?: BabelQueueOptions);
-  /** Creates a client from a transport of the deprecated type `Transport` in `@bq/core`. */
-  constructor(transport: DeprecatedTransport, options?: BabelQueueOptions);
-  constructor(transport: unknown, options: BabelQueueOptions = {}) {
+  constructor(transport: Transport, options: BabelQueueOptions = {}) {
     assertTransport(transport);
     this.#options = resolveOptions(options);
     assertKeySource(this.#options, transport);
@@ -164,19 +152,16 @@ export class BabelQueue implements AsyncDisposable {
     this.transport = transport;
     // A starting worker may warn about dead-lettering, unless the user has turned it on or off.
     const hasDeadLetterChoice = options.deadLetter !== undefined ||
-      this.#options.deadLetterQueue !== undefined || options.onUnknownUrn === "dead_letter";
+      options.onUnknownUrn === "dead_letter";
     this.#hub = new EventHub(onEvent, clock);
     this.#deadlines = new Deadlines(clock);
     this.#connection = new Connection(transport, clock, random, this.#hub);
     const connection = this.#connection;
     const deadlines = this.#deadlines;
     const emit = (event: BabelQueueEvent): void => this.#hub.emit(event);
-    // The transport may implement the deprecated interface, so workers use it through an adapter.
-    const consumingTransport = adaptConsumerApi(transport);
     const companion = this.#options.companion
       ? companionSlot(this.#options.companion, {
         transport,
-        consuming: consumingTransport,
         clock,
         closing: connection.closing,
         storesCauses: this.#options.deadLetterStack,
@@ -232,8 +217,8 @@ export class BabelQueue implements AsyncDisposable {
     };
     this.#pool = new WorkerPool({
       // With a companion, workers subscribe through its link, for features such as fair queues.
-      transport: companion === undefined ? consumingTransport : {
-        policy: consumingTransport.policy,
+      transport: companion === undefined ? transport : {
+        policy: transport.policy,
         subscribe: async (name, subscribeOptions) =>
           await (await companion.ready).subscribe(name, subscribeOptions),
       },
@@ -601,7 +586,7 @@ export class BabelQueue implements AsyncDisposable {
    * await bq.close();
    * ```
    */
-  use(plugin: Plugin | Middleware | Omit<Plugin, "attach">): this {
+  use(plugin: Plugin | Middleware): this {
     const { emit } = this.internals;
     let normalized = toPlugin(plugin);
     if (typeof plugin === "function") {
@@ -615,7 +600,7 @@ export class BabelQueue implements AsyncDisposable {
         ),
       );
     }
-    attachPlugin(normalized, { transport: this.transport.name, emit });
+    normalized.attach?.({ transport: this.transport.name, emit });
     // Adding a built-in plugin twice can do harm, as when `gdpr` encrypts a field twice. A repeated
     // plugin therefore gets an extra plugin in front of it, which warns if the harm occurs.
     const duplicateWatcher = registerPlugin(normalized, this.#addedPlugins, emit);
@@ -726,8 +711,7 @@ export class BabelQueue implements AsyncDisposable {
    * Counts the messages in a queue. It connects on first use.
    *
    * @param queue The queue, which can be a dead-letter queue.
-   * @param options `gaps` also lists the counts that the broker cannot provide. A number, such as
-   *   the index from `Array.map`, is ignored.
+   * @param options `gaps` also lists the counts that the broker cannot provide.
    * @returns The numbers of ready, delayed and in-flight messages.
    * @throws {BabelQueueError} `unsupported` if the transport does not support it.
    * @throws {ConnectionError} when the broker does not answer within 30 s.
@@ -744,8 +728,8 @@ export class BabelQueue implements AsyncDisposable {
    * await bq.close();
    * ```
    */
-  size(queue: string = this.#options.queue, options?: SizeOptions | number): Promise<QueueSize> {
-    return countQueue(this.#inspection, queue, typeof options === "number" ? undefined : options);
+  size(queue: string = this.#options.queue, options?: SizeOptions): Promise<QueueSize> {
+    return countQueue(this.#inspection, queue, options);
   }
 
   /**
@@ -862,7 +846,7 @@ export class BabelQueue implements AsyncDisposable {
    * await bq.close();
    * ```
    */
-  health(): ReportedHealth {
+  health(): Health {
     const { state: poolState, queues } = this.#pool.health();
     const state = this.#isClosed ? "closed" : this.#closePromise ? "stopping" : poolState;
     // A reason that does not apply is `[]`, which `flat` removes.
@@ -878,7 +862,7 @@ export class BabelQueue implements AsyncDisposable {
       state,
       connected: this.#connection.up,
       ...(this.#companion && { companion: { error: this.#companion.link?.error ?? null } }),
-      queues: queues.map(withDeprecatedHealth),
+      queues,
     };
   }
 

@@ -30,7 +30,7 @@ export {
   type StallReason,
   type WarningCode,
 } from "./api/events.ts";
-export type { Health, QueueHealth, ReportedHealth, ReportedQueueHealth } from "./api/health.ts";
+export type { Health, QueueHealth } from "./api/health.ts";
 export {
   type DataOf,
   defineMessage,

@@ -190,7 +190,7 @@ export class Link implements CompanionLink {
         .catch(() => {});
       // If only the retry was cancelled and a timer still has the message's id, then that timer is
       // claimed and on its way to the broker, so the cancel came too late.
-      return isMainCancelled || (await store.find?.([timerId], callSignal))?.[0] === undefined;
+      return isMainCancelled || (await store.find([timerId], callSignal))[0] === undefined;
     }, signal);
   }
 
@@ -198,10 +198,8 @@ export class Link implements CompanionLink {
     ...[active, meta, handle]: Parameters<CompanionLink["run"]>
   ): ReturnType<CompanionLink["run"]> {
     const tick = tickIn(meta);
-    // `overlap` means that this schedule's ticks must run one at a time, which requires `swap`.
-    return tick?.overlap && this.calls.swaps
-      ? this.#lastRuns.run(active, tick, handle)
-      : asHandlerOf([meta], handle);
+    // `overlap` means that this schedule's ticks must run one at a time.
+    return tick?.overlap ? this.#lastRuns.run(active, tick, handle) : asHandlerOf([meta], handle);
   }
 
   removalOf(run: Parameters<CompanionLink["removalOf"]>[0]): Promise<unknown> | undefined {
@@ -251,7 +249,7 @@ export class Link implements CompanionLink {
       : undefined;
     const { receiving, prefetch, window = prefetch } = options;
     let intake: Intake | undefined;
-    const source = await this.host.consuming.subscribe(queue, {
+    const source = await this.host.transport.subscribe(queue, {
       ...options,
       ...(crashCounts && { countsCrashes: true }),
       lost(delivery, cause): void {

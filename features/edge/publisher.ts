@@ -17,12 +17,7 @@ import { sleep } from "../../internal/util/timeouts.ts";
 import { EventHub } from "../../runtime/api/events.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { BabelQueueOptions } from "../../runtime/api/options.ts";
-import {
-  attachPlugin,
-  isBuiltInObserver,
-  type Plugin,
-  toPlugin,
-} from "../../runtime/api/plugin.ts";
+import { isBuiltInObserver, type Plugin, toPlugin } from "../../runtime/api/plugin.ts";
 import { type AddedPlugins, registerPlugin } from "../../runtime/api/repeated_plugins.ts";
 import type {
   PublishItem,
@@ -150,7 +145,7 @@ export class BabelPublisher implements AsyncDisposable {
     if (!hooks.check && !hooks.publish && !hooks.event) {
       refuseOption("plugin", hooks.name, "a plugin with a 'check', 'publish' or 'event' hook");
     }
-    attachPlugin(hooks, { transport: this.#transportName, emit: (event) => this.#hub.emit(event) });
+    hooks.attach?.({ transport: this.#transportName, emit: (event) => this.#hub.emit(event) });
     // Adding a built-in plugin twice can do harm. The watcher is a plugin that warns if it does.
     const watcher = registerPlugin(hooks, this.#plugins, (event) => this.#hub.emit(event));
     if (watcher !== undefined) this.#publisher.use(watcher);

@@ -6,7 +6,7 @@
  * So every write is a compare-and-swap, and `#nextRecord` decides whether the change still applies.
  * The writes of one run are serialized. If a read or write shows a cancel, the run is aborted.
  *
- * `runOf(ctx)` is the worker's own state for the same run. Its `reason` is set once the run aborts.
+ * `ctx["~run"]` is the worker's own state for the same run. Its `reason` is set once the run aborts.
  *
  * @module
  */
@@ -14,7 +14,6 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { projectionOf } from "../../core/projection.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
-import { runOf } from "../../runtime/api/other_releases.ts";
 import { MAX_DELAY_MS } from "../../runtime/api/retry.ts";
 import { versionOf } from "../companion/timers/versions.ts";
 import { precedesCancel } from "./cancelling.ts";
@@ -142,8 +141,8 @@ export class JobRun {
     const json = JSON.stringify(value);
     // A stuck loop may keep reporting the same value, so only a new value counts as activity.
     if (json !== this.#progress?.text) {
-      const workerRun = runOf(this.#ctx);
-      workerRun.progressed?.();
+      const workerRun = this.#ctx["~run"];
+      workerRun.progressed();
       this.hasLateProgress = workerRun.reason !== undefined;
     }
     this.#progress = { value, text: json, isStored: false };
@@ -171,7 +170,7 @@ export class JobRun {
     const { clock, link: { host: { closing } } } = records;
     let heartbeatAtMs = clock.elapsed() + FIRST_HEARTBEAT_MS;
     const shouldContinue = (): boolean =>
-      !this.#hasStoppedPolling && !runOf(this.#ctx).reason && !closing.aborted;
+      !this.#hasStoppedPolling && !this.#ctx["~run"].reason && !closing.aborted;
     for (let poll = await records.nextPoll(); shouldContinue(); poll = await records.nextPoll()) {
       // The loop never awaits the store, which may be slow or down. A later poll tries again.
       if (this.#writeQueueTail !== undefined) continue;
@@ -208,10 +207,10 @@ export class JobRun {
     const message = `Cannot continue job '${this.#ctx.messageId}': it was cancelled`;
     // The handler may ignore the abort for a long time. Store its attempt number now, so that the
     // job does not look as if it never started.
-    if (this.hasStarted && !runOf(this.#ctx).reason) {
+    if (this.hasStarted && !this.#ctx["~run"].reason) {
       void this.#storeAttemptOfCancelledJob(storedJob).catch(() => {});
     }
-    runOf(this.#ctx).cancel(new BabelQueueError("job_cancelled", message));
+    this.#ctx["~run"].cancel(new BabelQueueError("job_cancelled", message));
   }
 
   #storeAttemptOfCancelledJob(storedJob: VersionedRecord): Promise<unknown> {

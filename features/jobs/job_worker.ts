@@ -13,7 +13,7 @@
  * later attempt could produce the result again, so the result is stored before the mark, unless the
  * handler has already committed the mark with `withTransaction`.
  *
- * A _parent_ is a job that waits for other jobs, its _parts_; see `groups.ts`. `runOf(ctx)` is the
+ * A _parent_ is a job that waits for other jobs, its _parts_; see `groups.ts`. `ctx["~run"]` is the
  * worker's own state for an attempt. Its `reason` is set once the attempt is aborted.
  *
  * If the store is down after a handler has returned, only the write is retried, until the worker
@@ -26,7 +26,6 @@
 import { codeOf, messageOf } from "../../core/thrown.ts";
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { MessageContext, WaitingJobs } from "../../runtime/api/context.ts";
-import { runOf, setSaveProgress } from "../../runtime/api/other_releases.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import { isFinalFailure, requestedDelayMs } from "../../runtime/delivery/decide.ts";
 import { PartialOutageError, toDependencyError } from "../../runtime/delivery/outage.ts";
@@ -61,7 +60,7 @@ export class JobWorker {
   readonly #records: Records;
   readonly #groups: Groups;
   readonly #retention: Retention;
-  /** Keyed by `runOf(ctx)`, which stays the same object when a plugin copies the context. */
+  /** Keyed by `ctx["~run"]`, which stays the same object when a plugin copies the context. */
   readonly #jobRuns: WeakMap<object, JobRun> = new WeakMap();
   /** `onFinalFailure` may run again for a delivery, and by then the id may belong to a new job. */
   readonly #deliveriesWithStoredFailure: WeakSet<object> = new WeakSet();
@@ -106,7 +105,7 @@ export class JobWorker {
     // the mark, the job is done. Otherwise only the result is stored. If that write fails, the mark
     // waits for `postponedMark`, which resolves to true to write the mark and to false to skip it.
     let postponedMark: PromiseWithResolvers<boolean> | undefined;
-    runOf(ctx).beforeMark = async (isMarkLastStep) => {
+    ctx["~run"].beforeMark = async (isMarkLastStep) => {
       if (isMarkLastStep) {
         freeSlot();
         await this.#writeWithRetries(ctx, () => run.write({ ...run.handlerOutput, state: "done" }));
@@ -115,7 +114,7 @@ export class JobWorker {
         if (!this.#records.link.calls.isDown) await ctx.untimed(run.checkForCancel());
       } else if (!await tryStoreResult(ctx, run)) postponedMark ??= Promise.withResolvers();
       // Throwing prevents the mark, so that the id of a cancelled job can be used again.
-      if (run.isCancelled) throw runOf(ctx).reason;
+      if (run.isCancelled) throw ctx["~run"].reason;
       return postponedMark && { later: postponedMark.promise };
     };
     try {
@@ -183,12 +182,11 @@ export class JobWorker {
     this.#hasLastReadFailed = false;
     if (job.record?.state === "cancelled") job = await this.#restartIfNewMessage(ctx, job);
     const run = new JobRun(this.#records, ctx, job, this.#retention);
-    this.#jobRuns.set(runOf(ctx), run);
+    this.#jobRuns.set(ctx["~run"], run);
     return run;
   }
 
   #readBeforeRun(ctx: MessageContext): Promise<VersionedRecord> {
-    // A client of release 0.14.0 or older does not show its waiting jobs.
     const waiting = this.#records.link.calls.answersInOrder ? ctx["~waitingJobs"] : undefined;
     if (waiting === undefined) return this.#records.read(ctx.messageId);
     const reads = this.#startReads.get(waiting) ?? new StartReads(this.#records, waiting);
@@ -223,9 +221,9 @@ export class JobWorker {
     const stopPolling = run.startPolling();
     const stopTracking = (): void => {
       stopPolling();
-      setSaveProgress(runOf(ctx), undefined);
+      ctx["~run"].saveProgress = undefined;
     };
-    setSaveProgress(runOf(ctx), (isRequeued) => run.saveInterrupted(isRequeued));
+    ctx["~run"].saveProgress = (isRequeued) => run.saveInterrupted(isRequeued);
     const handling = next();
     try {
       // Do not wait past an abort, because a handler that has timed out may never return.
@@ -239,7 +237,7 @@ export class JobWorker {
       await handling.catch(() => {});
       // The abort may have rolled back a transaction in user middleware, so discard the result,
       // unless the handler has already committed its work together with the mark.
-      if (ctx.hasUserMiddleware && !runOf(ctx).hasMark) run.handlerOutput = undefined;
+      if (ctx.hasUserMiddleware && !ctx["~run"].hasMark) run.handlerOutput = undefined;
     } finally {
       stopTracking();
     }
@@ -251,15 +249,15 @@ export class JobWorker {
     data: unknown,
     ctx: MessageContext,
   ): Promise<void> {
-    const run = this.#jobRuns.get(runOf(ctx));
+    const run = this.#jobRuns.get(ctx["~run"]);
     if (run) run.hasStarted = true;
     const result = this.#toStorableResult(await handler(data, this.#toJobContext(ctx, run)), ctx);
     // A handler that was skipped because of its mark returns nothing. Keep the stored result then.
     if (run) run.handlerOutput = result === undefined ? {} : { result };
     if (run?.hasLateProgress && !run.isCancelled) warnOfLateProgress(ctx);
-    if (runOf(ctx).reason) throw runOf(ctx).reason;
+    if (ctx["~run"].reason) throw ctx["~run"].reason;
     // If `withTransaction` has committed the mark, store the result now: middleware may still fail.
-    if (run && runOf(ctx).hasMark && ctx.hasUserMiddleware) await tryStoreResult(ctx, run);
+    if (run && ctx["~run"].hasMark && ctx.hasUserMiddleware) await tryStoreResult(ctx, run);
   }
 
   /**
@@ -376,7 +374,7 @@ function changeAfterError(
   run: JobRun,
   retries: RetryRules,
 ): RunChange | undefined {
-  const { reason } = runOf(ctx);
+  const { reason } = ctx["~run"];
   // After a lost lease or a shutdown, the job belongs to the next worker.
   if (reason !== undefined && codeOf(reason) !== "handler_timeout") return undefined;
   const code = codeOf(toDependencyError(error));

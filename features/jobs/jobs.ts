@@ -21,7 +21,6 @@ import type { ClientInternals } from "../../runtime/api/internals.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { Middleware } from "../../runtime/api/plugin.ts";
 import type { HandleOptions } from "../../runtime/api/router.ts";
-import { markCurrentJobs } from "../../runtime/api/other_releases.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { Link } from "../companion/link.ts";
 import { cancelJob } from "./cancelling.ts";
@@ -118,12 +117,12 @@ export class Jobs {
         `Cannot track jobs without the option 'companion': ${reason}`,
       );
     }
-    const link = this.#client.companionNow?.();
+    const link = this.#client.companionNow();
     if (link !== undefined) this.#getOrCreateServices(link);
     // A failure to load is reported later, by each call that needs the companion.
     else this.#loadServices().catch(() => {});
     // Fail a job whose message is dead-lettered or dropped without an `onFinalFailure` call.
-    this.#client.beforeEnd?.((...args) =>
+    this.#client.beforeEnd((...args) =>
       this.#services
         ? this.#services.messageEnds.recordEnd(...args)
         : this.#loadServices().then(({ messageEnds }) => messageEnds.recordEnd(...args), () => {})
@@ -187,8 +186,7 @@ export class Jobs {
     if (onFinalFailure !== undefined) callable("onFinalFailure", onFinalFailure);
     const retries: RetryRules = {
       maxAttempts,
-      // A client of release 0.13.0 or older does not report its backoff.
-      delayMsAfter: (attempt) => this.#client.retryDelayMs?.(attempt, options ?? {}) ?? 0,
+      delayMsAfter: (attempt) => this.#client.retryDelayMs(attempt, options ?? {}),
     };
     const asMessageContext = (ctx: HandlerContext): MessageContext => ctx as MessageContext;
     const jobMiddleware: Middleware = async (ctx, next) =>
@@ -200,9 +198,8 @@ export class Jobs {
           () => asMessageContext(ctx).leaveSlot(jobMiddleware),
         );
     // The middleware runs outside all plugins, so it has loaded the worker before the handler runs.
-    // `markCurrentJobs` lets a client tell it from the middleware of older releases.
-    this.#client.handleInside!(
-      markCurrentJobs(jobMiddleware),
+    this.#client.handleInside(
+      jobMiddleware,
       message as Message,
       (data, ctx) =>
         this.#services!.worker!.callHandler(

@@ -5,12 +5,12 @@
  */
 
 import type { Stall } from "../../runtime/api/events.ts";
-import type { ReportedHealth, ReportedQueueHealth } from "../../runtime/mod.ts";
+import type { Health, QueueHealth } from "../../runtime/mod.ts";
 import type { SilenceWatch } from "./silence_watch.ts";
 import type { Thread } from "./thread.ts";
 
 /** If threads report different states for a queue, the earliest in this list wins. */
-const STATE_PRECEDENCE: readonly ReportedQueueHealth["state"][] = [
+const STATE_PRECEDENCE: readonly QueueHealth["state"][] = [
   "backingOff",
   "stopping",
   "paused",
@@ -25,7 +25,7 @@ export function combineHealth(
   threads: readonly Pick<Thread, "report" | "error" | "hasEnded">[],
   isStopping: boolean,
   silenceWatch: SilenceWatch,
-): ReportedHealth {
+): Health {
   const healths = threads.flatMap(({ report }) => report?.healths ?? []);
   const haveAllEnded = threads.every(({ hasEnded }) => hasEnded);
   const state = haveAllEnded
@@ -65,9 +65,9 @@ export function combineHealth(
 
 /** Combines the threads' reports for one queue. Keeps the oldest stall and the latest poll. */
 function combineQueueHealth(
-  reports: readonly ReportedQueueHealth[],
+  reports: readonly QueueHealth[],
   silenceStall: Stall | undefined,
-): ReportedHealth["queues"][number] {
+): QueueHealth {
   const sums = Object.fromEntries(
     SUMMED_FIELDS.map((name) => [name, reports.reduce((sum, report) => sum + report[name], 0)]),
   );
@@ -86,7 +86,5 @@ function combineQueueHealth(
     lastPollAtMs: pollTimes.length > 0 ? Math.max(...pollTimes) : null,
     lastError: reports.find(({ lastError }) => lastError)?.lastError ?? null,
     ...sums as Record<typeof SUMMED_FIELDS[number], number>,
-    // `held` is the deprecated name of `delayedLocally`.
-    held: sums["delayedLocally"]!,
   };
 }

@@ -8,7 +8,6 @@
  * @module
  */
 
-import { BabelQueueError } from "../../core/errors.ts";
 import { codeOf } from "../../core/thrown.ts";
 import { withTimeout } from "../../internal/util/timeouts.ts";
 import type { RunOptions } from "../../runtime/api/run_options.ts";
@@ -73,11 +72,7 @@ const CONNECT_ROUND_MS = 25_000;
  */
 export async function runWorker(bq: BabelQueue, options: RunWorkerOptions = {}): Promise<void> {
   if (typeof bq?.run !== "function") refuseToRun("its first argument is not a BabelQueue");
-  const summary = bq.internals.summary?.();
-  if (summary === undefined) {
-    const message = "Cannot run the worker: its client is from an older release of @bq/core";
-    throw new BabelQueueError("unsupported", message);
-  }
+  const summary = bq.internals.summary();
   const shutdown = new WorkerShutdown();
   // The parent of a thread handles its errors, and terminates it if it does not stop.
   const isInCharge = options?.signal === undefined && starterOfThread() === undefined;

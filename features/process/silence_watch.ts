@@ -88,7 +88,7 @@ export class SilenceWatch {
       const steps = (this.#stepsByReport.get(report) ?? 0) + 1;
       this.#stepsByReport.set(report, steps);
       const silentMs = (steps - GRACE_STEPS) * STEP_MS;
-      for (const [queue, stallAfterMs] of report.stallAfterMs ?? []) {
+      for (const [queue, stallAfterMs] of report.stallAfterMs) {
         silences.push({ queue, threadNumber: index + 1, silentMs, stallAfterMs });
       }
     }

@@ -13,7 +13,7 @@
  */
 
 import { describeCauses, messageOf, orUndefined } from "../../core/thrown.ts";
-import type { BabelQueueEvent, ReportedHealth } from "../../runtime/mod.ts";
+import type { BabelQueueEvent, Health } from "../../runtime/mod.ts";
 
 /** The `workerData` key for the module's URL. Its presence identifies a thread of `runThreads`. */
 export const MODULE_KEY = "babelQueueModule";
@@ -41,13 +41,13 @@ export interface FirstStart {
 /** The state of a thread's clients, and what has happened since the last report. */
 export interface Report {
   readonly is: "report";
-  readonly healths: readonly ReportedHealth[];
+  readonly healths: readonly Health[];
   readonly events: readonly BabelQueueEvent[];
   readonly starts: readonly FirstStart[];
   /** The dead-letter queue of each queue. */
   readonly deadLetterQueues: Readonly<Record<string, string>>;
-  /** The `stallAfterMs` of each queue whose worker is not stopping. Earlier releases omit it. */
-  readonly stallAfterMs?: readonly (readonly [queue: string, ms: number])[];
+  /** The `stallAfterMs` of each queue whose worker is not stopping. */
+  readonly stallAfterMs: readonly (readonly [queue: string, ms: number])[];
 }
 
 export type FromThread =

@@ -20,7 +20,7 @@ import {
 import { firstOf } from "../../internal/util/timeouts.ts";
 import { printToConsole } from "../../runtime/api/events.ts";
 import { announceRun } from "../../runtime/api/stop_signal.ts";
-import type { BabelQueueEvent, HandlerContext, Plugin, ReportedHealth } from "../../runtime/mod.ts";
+import type { BabelQueueEvent, HandlerContext, Health, Plugin } from "../../runtime/mod.ts";
 import { combineHealth } from "./joined_health.ts";
 import { workerThreads } from "./platform.ts";
 import { shutdownSignal } from "./shutdown_signal.ts";
@@ -73,7 +73,7 @@ export interface Threads extends Promise<void> {
    * Returns the combined health of all threads, at most a second old unless a thread is blocked.
    * The counts of each queue are summed.
    */
-  health(): ReportedHealth;
+  health(): Health;
   /** Stops the threads gracefully, and waits until they have exited. */
   stop(): Promise<void>;
   /**
@@ -221,7 +221,7 @@ export function startThreads(
       silenceWatch.stop();
       if (firstFailure) throw firstFailure.error;
     });
-  const health = (): ReportedHealth => combineHealth(threads, stop.signal.aborted, silenceWatch);
+  const health = (): Health => combineHealth(threads, stop.signal.aborted, silenceWatch);
   // Let a `shutdownSignal` print the threads' in-flight messages after Ctrl-C.
   announceRun(checked.signal ?? processSignals?.stop, { health });
   return Object.assign(allThreadsEnded, {
@@ -253,7 +253,7 @@ function fakeHandlerContext({ queue, waitedMs }: Report["starts"][number]): Hand
 /** Builds the stand-in client for `monitor`. Queries go to the first thread that has a report. */
 function createClientStandIn(
   threads: readonly Thread[],
-  health: () => ReportedHealth,
+  health: () => Health,
   monitorPlugins: Plugin[],
   warnAndEmit: (event: BabelQueueEvent, threadNumber: number) => void,
 ): object {

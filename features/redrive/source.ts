@@ -10,7 +10,6 @@
  * @module
  */
 
-import { adaptConsumerApi } from "../../internal/compat/transport.ts";
 import { type Clock, systemClock, systemRandom } from "../../core/clock.ts";
 import { BabelQueueError, ConnectionError } from "../../core/errors.ts";
 import { asError } from "../../core/thrown.ts";
@@ -317,7 +316,7 @@ export class Source {
     const options = { prefetch, snapshot, receiving: this.#stop, lost };
     this.#subscription = await this.#callUntilStopped(
       "subscribe",
-      () => this.#subscribeCall = adaptConsumerApi(this.transport).subscribe(this.queue, options),
+      () => this.#subscribeCall = this.transport.subscribe(this.queue, options),
     );
   }
 

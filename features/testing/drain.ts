@@ -153,7 +153,7 @@ function queuesToDrain(bq: BabelQueue): string[] {
   const { internals, transport } = bq;
   const readQueues = [internals.queue, ...bq.health().queues.map(({ queue }) => queue)]
     .flatMap((queue) => [queue, transport.forCompanion?.sourceOf?.(queue)]);
-  const extraQueues = internals.definedQueues?.().filter((queue) => !readQueues.includes(queue));
+  const extraQueues = internals.definedQueues().filter((queue) => !readQueues.includes(queue));
   return [internals.queue, ...new Set(extraQueues)];
 }
 

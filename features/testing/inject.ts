@@ -4,7 +4,6 @@
  * @module
  */
 
-import type { Transport as DeprecatedTransport } from "../../internal/compat/transport_types.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { Outgoing, Transport } from "../../transports/kit/transport.ts";
@@ -55,7 +54,7 @@ export interface InjectOptions {
  * ```
  */
 export async function inject(
-  target: BabelQueue | Transport | DeprecatedTransport,
+  target: BabelQueue | Transport,
   queue: string,
   body: Uint8Array | string,
   options: InjectOptions = {},

@@ -20,7 +20,6 @@ import type { BabelQueueEvent } from "./events.ts";
 import { keyOfDelivery } from "./keys.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions } from "./publish_options.ts";
-import { exposeRunToOlderJobs, type SaveProgress } from "./other_releases.ts";
 import { tickIn } from "../../internal/util/tick_meta.ts";
 import { callAsPromise } from "../../internal/util/timeouts.ts";
 import { activeContext, ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
@@ -188,21 +187,19 @@ export interface ContextParts {
     signal(): AbortSignal;
     race<T>(work: Promise<T>): Promise<T>;
     cancel(reason: Error): void;
-    progressed?(): void;
-    beforeMark?: BeforeMark | undefined;
-    hasMark?: boolean;
-    outermostMiddleware?: object | undefined;
-    untimed?<T>(work: Promise<T>): Promise<T>;
-    readonly hasRateLimit?: boolean;
-    readonly rerunCount?: number | undefined;
-    rerun?: Error | undefined;
-    throwIfRerunRequested?(): void;
-    saveProgress?: SaveProgress | undefined;
+    progressed(): void;
+    beforeMark: BeforeMark | undefined;
+    hasMark: boolean;
+    outermostMiddleware: object | undefined;
+    untimed<T>(work: Promise<T>): Promise<T>;
+    readonly hasRateLimit: boolean;
+    readonly rerunCount: number | undefined;
+    rerun: Error | undefined;
+    throwIfRerunRequested(): void;
+    saveProgress: SaveProgress | undefined;
   };
   /** The message definition that the handler was registered with, and all the client's plugins. */
   readonly origin?: object | undefined;
-  /** True if the handler belongs to `Jobs` 0.11.0 or older, which reads `run` by other names. */
-  readonly hasOlderJobs?: boolean;
   /** The run's slot controls. Set if the outermost middleware is built in. */
   readonly slot?: Slot | undefined;
   readonly publish: (
@@ -211,6 +208,9 @@ export interface ContextParts {
     options: PublishOptions,
   ) => Promise<string>;
 }
+
+/** Saves a job's progress when the worker abandons its run. `isRequeued` is true at a shutdown. */
+export type SaveProgress = (isRequeued: boolean) => Promise<unknown> | undefined;
 
 /** The {@linkcode HandlerContext} of one delivery, with extra members for built-in plugins. */
 export class MessageContext implements HandlerContext {
@@ -222,7 +222,6 @@ export class MessageContext implements HandlerContext {
   constructor(parts: ContextParts) {
     this.#parts = parts;
     this.maxAttempts = parts.maxAttempts;
-    if (parts.hasOlderJobs) exposeRunToOlderJobs(this, parts.run);
   }
 
   get urn(): string {
@@ -342,7 +341,7 @@ export class MessageContext implements HandlerContext {
 
   /**
    * The run's state, from which a plugin can detect an abort without allocating `signal`. The tilde
-   * avoids a clash with fields that users add to the context; see `other_releases.ts`.
+   * avoids a clash with fields that users add to the context.
    */
   get "~run"(): ContextParts["run"] {
     return this.#parts.run;
@@ -440,7 +439,7 @@ export class MessageContext implements HandlerContext {
 
 /**
  * Returns true if a worker created `ctx`, as opposed to a test or a tool. Unlike `instanceof`, this
- * also recognizes the context of another copy of the library, from release 0.12.0 on.
+ * also recognizes the context of another copy of the library.
  */
 export function isWorkerContext(ctx: HandlerContext): ctx is MessageContext {
   return "~run" in ctx;

@@ -4,7 +4,6 @@
  * @module
  */
 
-import type { DeprecatedHealth } from "../../internal/compat/health.ts";
 import type { PauseReason, Stall } from "./events.ts";
 
 /** The state of the worker on one queue. */
@@ -22,9 +21,9 @@ export interface QueueHealth {
   readonly stalled?: Stall;
   /**
    * The number of messages that the worker holds or has requested: those that can start now, plus
-   * the prefetch. `health()` always sets it.
+   * the prefetch.
    */
-  readonly window?: number;
+  readonly window: number;
   /** The time at which a receive from the broker last returned, in Unix milliseconds. */
   readonly lastPollAtMs: number | null;
   /** The most recent error, or null. */
@@ -67,20 +66,5 @@ export interface Health {
    */
   readonly companion?: { readonly error: Error | null };
   /** One entry for each queue that has a worker. */
-  readonly queues: readonly (QueueHealth & DeprecatedHealth)[];
-}
-
-/**
- * A queue's health as `health()` reports it, which always includes `window`. The field is optional
- * in {@linkcode QueueHealth} only for objects that you build yourself.
- */
-export interface ReportedQueueHealth extends QueueHealth {
-  /** The number of messages that the worker holds or has requested. */
-  readonly window: number;
-}
-
-/** The result of `health()`. */
-export interface ReportedHealth extends Health {
-  /** One entry for each queue that has a worker. */
-  readonly queues: readonly (ReportedQueueHealth & DeprecatedHealth)[];
+  readonly queues: readonly QueueHealth[];
 }

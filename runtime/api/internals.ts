@@ -1,7 +1,6 @@
 /**
  * The type of `bq.internals`, through which features such as the outbox, jobs and webhooks use a
- * client beyond its public methods. A feature may come from another release than the client, so
- * these names must stay stable.
+ * client beyond its public methods.
  *
  * @module
  */
@@ -44,19 +43,19 @@ export interface ClientInternals {
   /** Maximum number of attempts for a message, unless its handler sets another. */
   readonly maxAttempts: number;
   /** Returns the backoff after a failed attempt, without jitter, for a handler's options. */
-  retryDelayMs?(attempt: number, options: HandleOptions): number;
+  retryDelayMs(attempt: number, options: HandleOptions): number;
   /** How long messages may wait, with no handler starting, before a worker reports a stall. */
   readonly stallAfterMs: number;
   /** Throws `invalid_option` if a client option cannot work in a webhook or on Lambda. */
-  assertPushable?(): void;
+  assertPushable(): void;
   /** The default queue of `publish` and `run`. */
   readonly queue: string;
   /** The link to the client's companion store, for `@bq/core/companion`. Undefined without one. */
   readonly companion: Promise<object> | undefined;
   /** Returns the companion link synchronously, or undefined while it is still loading. */
-  companionNow?(): object | undefined;
+  companionNow(): object | undefined;
   /** Like `BabelQueue.handle`, but runs the built-in middleware `around` outside all plugins. */
-  handleInside?(
+  handleInside(
     around: Middleware,
     message: string | MessageDefinition<unknown, unknown>,
     handler: Handler<unknown>,
@@ -70,7 +69,7 @@ export interface ClientInternals {
    * quickly and never reject. The id and the URN are empty if they were not read from the body.
    * `isDeleted` is true when `onUnknownUrn: "delete"` drops a message with an unknown URN.
    */
-  beforeEnd?(
+  beforeEnd(
     listener: (
       message: Pick<EncodedMessage, "queue" | "id" | "body">,
       urn: string,
@@ -79,9 +78,9 @@ export interface ClientInternals {
     ) => Promise<unknown> | undefined,
   ): void;
   /** Returns the queues named by the message definitions that have handlers. */
-  definedQueues?(): readonly string[];
+  definedQueues(): readonly string[];
   /** Returns what `runWorker` and the NestJS module need to know before they start a worker. */
-  summary?(): {
+  summary(): {
     /** Each handler's queue, else its definition's, else the client's. Empty without handlers. */
     readonly queues: readonly string[];
     /** True if a handler is not restricted to one queue. */
@@ -165,4 +164,4 @@ export interface ClientInternals {
 }
 
 /** The listener that is called before the worker dead-letters or drops a message. */
-export type FinalFailureListener = Parameters<NonNullable<ClientInternals["beforeEnd"]>>[0];
+export type FinalFailureListener = Parameters<ClientInternals["beforeEnd"]>[0];

@@ -6,12 +6,6 @@
  * @module
  */
 
-import {
-  type DeprecatedOptions,
-  type DeprecatedRetryOptions,
-  splitDeprecatedOptions,
-  toCurrentRetryOptions,
-} from "../../internal/compat/options.ts";
 import { type Clock, systemClock, systemRandom } from "../../core/clock.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import type { BabelQueueEvent } from "./events.ts";
@@ -123,7 +117,7 @@ export interface Companion {
 
 /** Options of a {@linkcode BabelQueue}. */
 // The contract's settings have camelCase names here, and use milliseconds. Contract: C126.
-export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
+export interface BabelQueueOptions extends FlowOptions {
   /**
    * The default queue of `publish` and `run`.
    *
@@ -176,7 +170,7 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    *
    * @default {{ baseMs: 0, multiplier: 1, maxMs: 0, jitter: "none", maxLocalDelayMs: 30000 }}
    */
-  readonly retry?: RetryOptions & DeprecatedRetryOptions;
+  readonly retry?: RetryOptions;
   /**
    * A Redis or SQL store alongside the broker. You need it for jobs, schedules, cancelable
    * messages, fair queues, `bq workers`, `bq pause`, and delays that the broker cannot provide.
@@ -356,10 +350,7 @@ const LIMIT_CHECKS: Record<keyof BodyLimits, OptionCheck> = {
  * Returns a check for each option. It is a function because, as a constant, the checks would stay
  * in the bundle of an application that only publishes.
  */
-function optionChecks(): Record<
-  Exclude<keyof BabelQueueOptions, keyof DeprecatedOptions>,
-  OptionCheck
-> {
+function optionChecks(): Record<keyof BabelQueueOptions, OptionCheck> {
   return {
     queue: plainName,
     onUnknownUrn: oneOf("fail", "delete", "release", "dead_letter"),
@@ -422,9 +413,8 @@ export const DEFAULTS: Omit<ResolvedOptions, "random" | "hasStallLimit"> = {
  * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the allowed range.
  */
 export function resolveOptions(options: BabelQueueOptions = {}): ResolvedOptions {
-  const [currentOptions, deprecatedOptions] = splitDeprecatedOptions(options);
   const { deadLetter, concurrency, rateLimit, circuitBreaker, ...otherOptions } = checkOptions(
-    currentOptions,
+    options,
     optionChecks(),
   );
   return {
@@ -434,7 +424,6 @@ export function resolveOptions(options: BabelQueueOptions = {}): ResolvedOptions
     ...expandDeadLetter(deadLetter),
     ...(typeof deadLetter === "object" && deadLetter.stack && { deadLetterStack: true }),
     hasStallLimit: otherOptions.stallAfterMs !== undefined,
-    ...deprecatedOptions,
     retry: { ...DEFAULTS.retry, ...checkRetryOptions(otherOptions.retry ?? {}) },
     limits: resolveLimits(otherOptions.limits, DEFAULT_LIMITS),
     random: otherOptions.random ? guardRandom(otherOptions.random) : systemRandom,
@@ -454,7 +443,7 @@ export function checkRetryOptions(retry: RetryOptions): RetryOptions {
     jitter: oneOf("none", "full"),
     maxLocalDelayMs: duration(0),
   };
-  return checkOptions(toCurrentRetryOptions(retry), checks, "retry.");
+  return checkOptions(retry, checks, "retry.");
 }
 
 /**

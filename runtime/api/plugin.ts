@@ -175,16 +175,11 @@ export function toPlugin(candidate: Plugin | Middleware): Plugin {
 
 /** Returns true for an object with a name and at least one hook. */
 export function isPlugin(value: unknown): boolean {
-  const { name, check, publish, handle, replay, subscription, event, active } =
-    (value ?? {}) as Partial<
-      Plugin
-    >;
-  const hooks = [check, publish, handle, replay, subscription, event].filter((hook) =>
-    hook !== undefined
-  );
-  // `active` is optional, so an arbitrary function (`toPlugin`) stands in when it is missing.
-  const hasValidHooks = hooks.length > 0 &&
-    [...hooks, active ?? toPlugin].every(isFunction);
+  const { name, check, publish, handle, replay, subscription, event, active, attach } =
+    (value ?? {}) as Partial<Plugin>;
+  const hooks = [check, publish, handle, replay, subscription, event];
+  const hasValidHooks = hooks.some(isFunction) &&
+    [...hooks, active, attach].every((hook) => hook === undefined || isFunction(hook));
   return typeof name === "string" && name !== "" && hasValidHooks;
 }
 
@@ -311,37 +306,6 @@ export function isBuiltInMiddleware(handle: Middleware): boolean {
 function markHandled<T>(promise: Promise<T>): Promise<T> {
   promise.catch(() => {});
   return promise;
-}
-
-/**
- * Calls a plugin's `attach` hook, allowing for a plugin that uses the name `attach` for something
- * else. A non-function is ignored. If the method reads a property that `client` does not have and
- * then throws a `TypeError`, it is probably not the hook, so the error only causes a warning.
- */
-export function attachPlugin(
-  plugin: Plugin,
-  client: Parameters<NonNullable<Plugin["attach"]>>[0],
-): void {
-  if (typeof plugin.attach !== "function") return;
-  let missingProperty: string | undefined;
-  const watchedClient = new Proxy(client, {
-    get(target, name): unknown {
-      if (!(name in target)) missingProperty = String(name);
-      return Reflect.get(target, name);
-    },
-  });
-  const warnOrRethrow = (error: unknown): void => {
-    if (missingProperty === undefined || !(error instanceof TypeError)) throw error;
-    const message = `the 'attach' method of the plugin '${plugin.name}' failed, probably ` +
-      `because its argument has no '${missingProperty}' property. use() calls any method named ` +
-      "'attach' as a plugin hook, so rename the method if it has another purpose";
-    console.warn(`BabelQueue: ${message}`);
-  };
-  try {
-    Promise.resolve(plugin.attach(watchedClient)).catch(warnOrRethrow);
-  } catch (error) {
-    warnOrRethrow(error);
-  }
 }
 
 /**

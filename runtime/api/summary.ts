@@ -10,7 +10,7 @@ import { queueOf } from "./message.ts";
 import type { HandlerRoute } from "./router.ts";
 
 /** The result of `internals.summary()`. */
-export type ClientSummary = ReturnType<NonNullable<ClientInternals["summary"]>>;
+export type ClientSummary = ReturnType<ClientInternals["summary"]>;
 
 /** What a schedule publishes, and to which queue. */
 export interface ScheduleTarget {

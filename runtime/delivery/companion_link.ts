@@ -35,8 +35,6 @@ import type { Decision, Outcome } from "./decide.ts";
 /** What a companion needs from its client. */
 export interface CompanionHost {
   readonly transport: Transport;
-  /** The transport's policy and `subscribe`, with any deprecated form translated. */
-  readonly consuming: Pick<Transport, "policy" | "subscribe">;
   readonly clock: Clock;
   /** Aborted when the client disconnects. */
   readonly closing: AbortSignal;

@@ -34,7 +34,6 @@ import {
   type Plugin,
   runLayers,
 } from "../api/plugin.ts";
-import { isOlderJobs } from "../api/other_releases.ts";
 import type { Run } from "./run.ts";
 import type { ChargePoint } from "./waits.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
@@ -115,7 +114,7 @@ function guardUserMiddleware(handle: Middleware): Middleware {
       throw run.outermostMiddleware === handle ? (ctx as MessageContext).redactError(error) : error;
     } finally {
       // The middleware may have swallowed a rerun request. Outer layers must not see a success.
-      run.throwIfRerunRequested?.();
+      run.throwIfRerunRequested();
     }
   };
 }
@@ -159,8 +158,6 @@ export function createContext(
     errorRedactors: [],
     run,
     origin: route.definition && { definition: route.definition, plugins: runner.plugins },
-    // `Jobs` from release 0.11.0 or older looks for the run under other names.
-    hasOlderJobs: isOlderJobs(route.around),
     publish: runner.publish,
     slot,
   });

@@ -10,8 +10,7 @@
 
 import type { Clock } from "../../core/clock.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
-import type { BeforeMark } from "../api/context.ts";
-import type { SaveProgress } from "../api/other_releases.ts";
+import type { BeforeMark, SaveProgress } from "../api/context.ts";
 import type { BatchCall } from "./batch_call.ts";
 
 interface Timers {

@@ -9,12 +9,7 @@ import type { Clock } from "../../core/clock.ts";
 import { type PortabilityFaultListener, warnOnceEach } from "../../core/portable.ts";
 import type { Outgoing, Transport } from "../../transports/kit/transport.ts";
 import type { EventHub } from "../api/events.ts";
-import {
-  looksLikeTimestamp,
-  type MessageOptions,
-  type PublishOptions,
-  type SendOptions,
-} from "../api/publish_options.ts";
+import { looksLikeTimestamp, type MessageOptions } from "../api/publish_options.ts";
 
 /** The parts of a client that the warnings use. */
 interface WarningEnvironment {
@@ -31,28 +26,10 @@ export class PublishWarnings {
     this.#env.hub.emit({ level: "warn", type: "warning", code: "notPortable", message })
   );
   #hasWarnedOfDroppedKey = false;
-  #hasWarnedOfItemOptions = false;
   #hasWarnedOfTimestamp = false;
 
   constructor(env: WarningEnvironment) {
     this.#env = env;
-  }
-
-  /**
-   * Warns once of an item with its own signal or timeout. Throwing would break programs that
-   * spread shared options into their items.
-   */
-  warnOfIgnoredItemOptions(items: readonly PublishOptions[], callOptions: SendOptions): void {
-    const ignoredOption = !this.#hasWarnedOfItemOptions &&
-      (["signal", "timeoutMs"] as const).find((name) =>
-        items.some((item) => item[name] !== undefined && item[name] !== callOptions[name])
-      );
-    if (!ignoredOption) return;
-    this.#hasWarnedOfItemOptions = true;
-    const message =
-      `'${ignoredOption}' has no effect on an individual publishMany() item, because the ` +
-      "items are sent together; pass it in the second argument";
-    this.#env.hub.emit({ level: "warn", type: "warning", code: "optionIgnored", message });
   }
 
   /**

@@ -66,7 +66,17 @@ import {
 import { PublishWarnings } from "./publish_warnings.ts";
 import { survivesJson, validateJsonForm } from "./json_form.ts";
 
-const ITEM_CHECKS = { ...PUBLISH_CHECKS, message: acceptAnyValue, data: acceptAnyValue };
+const ITEM_CHECKS = {
+  ...PUBLISH_CHECKS,
+  message: acceptAnyValue,
+  data: acceptAnyValue,
+  signal: refuseOnItem,
+  timeoutMs: refuseOnItem,
+};
+
+function refuseOnItem(name: string, value: unknown): never {
+  refuseOption(name, value, "in the second argument, because the items are sent together");
+}
 
 const DEFAULT_TIMEOUT_MS = 30_000;
 
@@ -201,7 +211,6 @@ export class Publisher {
       rawItems as readonly PublishItem<unknown>[],
       (item, index) => checkOptions(item, ITEM_CHECKS, `items[${index}].`),
     );
-    this.#warnings.warnOfIgnoredItemOptions(items, options);
     const deadline = this.#beginPublish(options);
     try {
       const plugins = activePlugins(this.#publishPlugins);

@@ -142,7 +142,7 @@ test("docs/reference/events.md lists every type of event, and no other", () => {
   assert.deepEqual(rowsOf(events).map(([type]) => type).sort(), types?.sort());
 });
 
-test("the generated docs of mod.ts omit deprecated and internal names", async () => {
+test("the generated docs of mod.ts omit internal names", async () => {
   const { stdout } = await child("deno", ["doc", "--json", "mod.ts"]);
   type Documented = {
     name: string;
@@ -154,10 +154,8 @@ test("the generated docs of mod.ts omit deprecated and internal names", async ()
   const hasTag = ({ declarations }: Documented, tag: string) =>
     declarations.some(({ jsDoc }) => jsDoc?.tags?.some(({ kind }) => kind === tag));
   const shown = root!.symbols.filter((symbol) => !hasTag(symbol, "internal"));
-  assert.deepEqual(shown.filter((symbol) => hasTag(symbol, "deprecated")), []);
   const names = shown.map(({ name }) => name);
   assert.ok(names.includes("BabelQueue"), `the docs show only ${names}`);
-  const deprecated = read("internal/compat/root.ts").match(/(?<=^ {2})\w+(?=,$)/gm)!;
-  const hidden = [...deprecated, "Transport", "poisonBlock", "reemitText"];
+  const hidden = ["poisonBlock", "reemitText"];
   assert.deepEqual(hidden.filter((name) => names.includes(name)), []);
 });

@@ -36,7 +36,6 @@ interface SearchEntry {
   readonly name: string;
   /** The entry point that exports the symbol, as a key of `SPECIFIER_BY_DOC_NAME`. */
   readonly file: string;
-  readonly deprecated: boolean;
 }
 
 /**
@@ -81,7 +80,7 @@ function withoutDeadLinks(page: string, path: string, pagePaths: ReadonlySet<str
   );
 }
 
-/** Returns Markdown that links each entry point's top-level names, except for deprecated ones. */
+/** Returns Markdown that links each entry point's top-level names. */
 function renderNameIndex(): string {
   const script = Deno.readTextFileSync(`${OUTPUT_FOLDER}/search_index.js`);
   // The index is a script with the JSON embedded in it.
@@ -90,7 +89,7 @@ function renderNameIndex(): string {
   return [...SPECIFIER_BY_DOC_NAME].map(([file, specifier]) => {
     // A name with a dot, such as `BabelQueue.publish`, is a member.
     const topLevelEntries = entries.filter((entry) =>
-      entry.file === file && !entry.deprecated && !entry.name.includes(".")
+      entry.file === file && !entry.name.includes(".")
     );
     const names = [...new Set(topLevelEntries.map(({ name }) => name))];
     if (file !== ".") return renderModule({ specifier, folder: `/api/${file}`, names });

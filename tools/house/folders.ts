@@ -69,15 +69,6 @@ export const WEB_ONLY_FOLDERS: readonly string[] = [
  * open too, as is every file in `internal/util` or at the root. The rest are private to a folder.
  */
 const OPEN: Readonly<Record<string, readonly string[]>> = {
-  "internal/compat": [
-    "health.ts",
-    "kit.ts",
-    "middleware.ts",
-    "options.ts",
-    "respell.ts",
-    "transport.ts",
-    "transport_types.ts",
-  ],
   core: [
     "attempts.ts",
     "base64.ts",
@@ -131,7 +122,6 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "api/internals.ts",
     "api/message.ts",
     "api/options.ts",
-    "api/other_releases.ts",
     "api/plugin.ts",
     "api/publish_options.ts",
     "api/rate_limit_store.ts",

@@ -28,8 +28,7 @@ const ALLOWED_IMPORTS: Readonly<Record<string, readonly string[]>> = {
   "internal/util": ["core"],
   "transports/kit": ["core", "internal/util"],
   runtime: BASE,
-  "internal/sql": BASE,
-  "internal/compat": [...CLIENT, "transports/memory"],
+  "internal/sql": ["core", "internal/util"],
   outbox: [...CLIENT, "internal/sql"],
   otel: CLIENT,
   gdpr: [...CLIENT, "features/schema"],
@@ -50,22 +49,6 @@ const ALLOWED_IMPORTS: Readonly<Record<string, readonly string[]>> = {
   cli: [],
   nestjs: [],
 };
-
-/**
- * The files through which a user's call or transport enters the library. Only these, and the files
- * at the repository root, may import `internal/compat/`, which translates deprecated spellings.
- */
-const ENTRANCES: readonly string[] = [
-  "runtime/babel_queue.ts",
-  "runtime/api/health.ts",
-  "runtime/api/options.ts",
-  "transports/kit/define_transport.ts",
-  "transports/kit/mod.ts",
-  "features/redrive/source.ts",
-  "features/testing/inject.ts",
-  "features/testing/suite/checked_transport.ts",
-  "features/testing/suite/test_transport.ts",
-];
 
 export const layers: Deno.lint.Rule = {
   create(context) {
@@ -105,7 +88,6 @@ export const layers: Deno.lint.Rule = {
       // The files at the repository root are entry points, and may import any published file.
       if (from.folder === "mod.ts") return null;
       if (!isOpen(to)) return `'${specifier}' is private to ${to.folder}/`;
-      if (to.folder === "internal/compat" && ENTRANCES.includes(from.path)) return null;
       if (allowedFolders !== undefined && !allowedFolders.includes(to.folder)) {
         return `${from.folder}/ may not import ${to.folder === "mod.ts" ? path : `${to.folder}/`}`;
       }

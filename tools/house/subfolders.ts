@@ -49,7 +49,7 @@ const ROWS_BY_FOLDER: Readonly<Record<string, readonly (readonly string[])[]>> =
  * The top-level files of a transport that may import its `admin/` subfolder. The other top-level
  * files are used when publishing and receiving messages, and must not depend on `admin/`.
  */
-const ADMIN_IMPORTER_PATH = /\/(mod|transport|compat)\.ts$/;
+const ADMIN_IMPORTER_PATH = /\/(mod|transport)\.ts$/;
 
 /** Returns why an import within one folder is forbidden, or `null` if it is allowed. */
 export function findOrderProblem(from: FileLocation, to: FileLocation): string | null {

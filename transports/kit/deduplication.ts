@@ -43,9 +43,8 @@ export function writeIdOf(outgoing: Outgoing, messageId: string): string | undef
  * @param body A message body, which may or may not be a dead letter.
  * @returns The time in Unix milliseconds. Undefined if the body is not a dead letter, is the dead
  *   letter of a poison message (an invalid envelope), or exceeds the default limits for parsing.
- * @internal Exported for the packages of this library.
  */
-export function failedAtOf(body: Uint8Array | undefined): number | undefined {
+function failedAtOf(body: Uint8Array | undefined): number | undefined {
   if (body === undefined || findExceededLimit(body, DEFAULT_LIMITS) !== null) return undefined;
   const text = new TextDecoder().decode(body);
   if (!text.includes('"dead_letter"')) return undefined;

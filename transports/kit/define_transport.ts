@@ -7,7 +7,6 @@
  */
 
 import { Once } from "../../core/once.ts";
-import { withDeprecatedCalls } from "../../internal/compat/transport.ts";
 import { DeliveryBook } from "./book.ts";
 import type { Book, Driver, DriverAdmin } from "./driver.ts";
 import { assertQueueName, cannotOpen, notOpen, refuseDelays } from "./rules.ts";
@@ -70,7 +69,7 @@ export function defineTransport<Connection, Handle, More extends object = object
       return this.close();
     },
   };
-  return Object.assign(withDeprecatedCalls(transport), more?.(useConnection));
+  return Object.assign(transport, more?.(useConnection));
 }
 
 /** Wraps each admin method that the driver has, so that it runs only on an open transport. */

@@ -9,13 +9,7 @@
  * @module
  */
 
-export {
-  type Counting,
-  MAX_ATTEMPTS,
-  nativeCounting,
-  readCount,
-  reconcile,
-} from "../../core/attempts.ts";
+export { type Counting, nativeCounting, readCount, reconcile } from "../../core/attempts.ts";
 export { fromBase64, toBase64Text } from "../../core/base64.ts";
 export { countFaultOf } from "../../core/body_count.ts";
 export { isBytes } from "../../core/bytes.ts";
@@ -26,11 +20,10 @@ export {
   PublishUncertainError,
   SettleWriteError,
 } from "../../core/errors.ts";
-export { describeVersion, versionGate } from "../../core/version_gate.ts";
+export { versionGate } from "../../core/version_gate.ts";
 export {
   HEADER_REPLAY_BYPASS,
   type HeaderCarrier,
-  mergeHeaders,
   recordHeaders,
   sanitizeHeaders,
 } from "../../core/headers.ts";
@@ -101,19 +94,17 @@ export {
 export { tlsFailure, type TlsOptions } from "./tls.ts";
 export { type PublishFunction, publishOnlyTransport } from "./publish_only.ts";
 export { markOfCopy, readMark, SUSPECT_MARK } from "./delivery_limit_copies.ts";
-export { failedAtOf, writeIdOf } from "./deduplication.ts";
+export { writeIdOf } from "./deduplication.ts";
 export { permissionError } from "../../internal/util/permission.ts";
 export { Refusals } from "./refusals.ts";
 export { untilSilent } from "./silence.ts";
 export {
   assertQueueName,
-  cannotOpen,
   closedError,
   failedOutcome,
   isTooLargeError,
   markFull,
   NO_HEADERS,
-  notOpen,
   outgoingHeaders,
   outgoingRecord,
   refuseDelays,
@@ -121,7 +112,6 @@ export {
   uncertainOutcome,
 } from "./rules.ts";
 export {
-  abortSignal,
   callable,
   checkOptions,
   duration,
@@ -171,9 +161,6 @@ export {
   SupervisedConnection,
   type SupervisedConnectionOptions,
 } from "./supervised_connection.ts";
-export * from "../../internal/compat/kit.ts";
-export { respellOptions } from "../../internal/compat/respell.ts";
-export { withDeprecatedCalls } from "../../internal/compat/transport.ts";
 export {
   type BrokerCause,
   type LookSupport,

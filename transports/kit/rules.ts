@@ -78,20 +78,17 @@ export function assertQueueName(queue: string): void {
  * @param queue The target queue, for the error message.
  * @param messages The messages to publish. Only their `delayMs` is read.
  * @param delay The transport's support for delayed publishes.
- * @param explain Returns the reason why no delay is possible. Deprecated: use `delay.why`.
  * @throws {BabelQueueError} `unsupported`, naming the first such delay.
  */
 export function refuseDelays(
   queue: string,
   messages: readonly (Outgoing | Pick<Outgoing, "delayMs">)[],
   delay: PublishDelay,
-  explain?: (delayMs: number) => string,
 ): void {
   const maxDelayMs = longestDelayMs(delay);
   const delayMs = messages.find(({ delayMs = 0 }) => delayMs > maxDelayMs)?.delayMs;
   if (delayMs === undefined) return;
-  const customReason = maxDelayMs === 0 ? explain?.(delayMs) : undefined;
-  throw companionRequiredError(queue, customReason ?? explainDelayLimit(delayMs, delay));
+  throw companionRequiredError(queue, explainDelayLimit(delayMs, delay));
 }
 
 /**

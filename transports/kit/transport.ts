@@ -397,12 +397,6 @@ export interface SubscribeOptions {
    */
   readonly receiving: AbortSignal;
   /**
-   * The same signal as `receiving`.
-   *
-   * @deprecated Use `receiving`.
-   */
-  readonly intake?: AbortSignal;
-  /**
    * Reports to the worker that a delivery is lost: for instance its channel closed, its partition
    * was revoked or its lock expired.
    */
@@ -443,12 +437,6 @@ export interface SubscribeOptions {
 export interface Subscription {
   /** Maximum number of concurrent `receive` calls. */
   readonly maxConcurrentReceives: number;
-  /**
-   * The same as `maxConcurrentReceives`, for a subscription whose `settle` takes a single delivery.
-   *
-   * @deprecated Use `maxConcurrentReceives`, and let `settle` take a batch.
-   */
-  readonly lanes?: number;
   /**
    * The number of messages in a full `receive`. If set, the worker fills one receive before it
    * starts the next. Otherwise it divides its free handler slots evenly among the receives.

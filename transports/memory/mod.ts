@@ -7,4 +7,3 @@
 export type { MemoryOptions } from "./options.ts";
 export { memory, type MemoryTransport } from "./transport.ts";
 export { MemoryStore } from "./store.ts";
-export { memoryPolicy } from "./policy.ts";

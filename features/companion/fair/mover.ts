@@ -170,7 +170,7 @@ export class Mover {
    */
   #requeueStuck(): void {
     const { held, line, mayHold } = this.#setup;
-    const { calls, host: { clock, consuming: { policy } } } = this.#parts;
+    const { calls, host: { clock, transport: { policy } } } = this.#parts;
     const peersMayIdle = !line.hasWaiting || calls.isDown;
     const isRequeueFree = policy.returnsInPlace && policy.shutdown === "return";
     const holdMs = peersMayIdle && isRequeueFree ? MAX_HOLD_MS : policy.maxHoldMs || Infinity;

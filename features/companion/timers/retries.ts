@@ -57,7 +57,7 @@ export class Retries {
     this.#calls = calls;
     this.#writer = writer;
     this.#support = host.transport.forCompanion ?? {};
-    const policy = host.consuming.policy;
+    const policy = host.transport.policy;
     this.#brokerPolicy = policy;
     this.#anyDelayPolicy = {
       ...policy,
@@ -210,7 +210,7 @@ export class Retries {
     const brokerDelaysRetry = brokerSettlement.kind === "retry" &&
       brokerWaitMs(brokerSettlement, this.#brokerPolicy.retryDelay) > 0;
     if (delayMs === 0 && (kind !== "retry" || brokerDelaysRetry)) return false;
-    return this.#calls.swaps && !this.#calls.isDown && identityOf(body) !== undefined;
+    return !this.#calls.isDown && identityOf(body) !== undefined;
   }
 
   #createCopy(

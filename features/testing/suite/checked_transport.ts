@@ -7,7 +7,6 @@
  */
 
 import { isBytes } from "../../../core/bytes.ts";
-import { adaptConsumerApi } from "../../../internal/compat/transport.ts";
 import { systemClock } from "../../../core/clock.ts";
 import type { Delivery, Subscription, Transport } from "../../../transports/kit/transport.ts";
 
@@ -20,14 +19,9 @@ export type Expect = (condition: boolean, expectation: string) => void;
  */
 const MAX_EARLY_RETURNS = 100;
 
-/**
- * Adds checks to a transport's `publish` and to its subscriptions. A transport that implements the
- * deprecated interface is also adapted to the current one.
- */
+/** Adds checks to a transport's `publish` and to its subscriptions. */
 export function withConformanceChecks(transport: Transport, expect: Expect): Transport {
-  const adaptedTransport = adaptConsumerApi(transport);
   return withOverrides(transport, {
-    policy: adaptedTransport.policy,
     async publish(queue, messages, options) {
       const outcomes = await transport.publish(queue, messages, options);
       expect(outcomes?.length === messages.length, "publish() returns one outcome per message");
@@ -41,7 +35,7 @@ export function withConformanceChecks(transport: Transport, expect: Expect): Tra
       return outcomes;
     },
     async subscribe(queue, options) {
-      const subscription = await adaptedTransport.subscribe(queue, options);
+      const subscription = await transport.subscribe(queue, options);
       expect(
         subscription?.maxConcurrentReceives >= 1,
         "the subscription's maxConcurrentReceives is at least 1",

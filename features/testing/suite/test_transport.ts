@@ -8,7 +8,6 @@
  * @module
  */
 
-import type { Transport as DeprecatedTransport } from "../../../internal/compat/transport_types.ts";
 import { concurrencyTests } from "./concurrency.ts";
 import { deadLetterTests } from "./dead_letter.ts";
 import { flowTests } from "./flow.ts";
@@ -39,16 +38,6 @@ import type { SuiteTest } from "./test_function.ts";
 import { Fixture } from "./fixture.ts";
 
 export type { HarnessTransportOptions, SuiteFeatures, TestFunction, TransportHarness };
-
-/**
- * A harness whose transports may implement the deprecated `Transport` interface.
- *
- * @internal
- */
-export interface DeprecatedHarness extends Omit<TransportHarness, "transport"> {
-  /** Creates a new, unopened transport for the broker. */
-  transport(options?: HarnessTransportOptions): DeprecatedTransport;
-}
 
 const TESTS: readonly SuiteTest[] = [
   ...publishTests,
@@ -109,19 +98,6 @@ export function testTransport(
   test: TestFunction,
   name: string,
   make: () => TransportHarness | Promise<TransportHarness>,
-  features?: SuiteFeatures,
-): void;
-/** Registers the same tests for a transport of the package root's deprecated `Transport` type. */
-export function testTransport(
-  test: TestFunction,
-  name: string,
-  make: () => DeprecatedHarness | Promise<DeprecatedHarness>,
-  features?: SuiteFeatures,
-): void;
-export function testTransport(
-  test: TestFunction,
-  name: string,
-  make: () => DeprecatedHarness | Promise<DeprecatedHarness>,
   features: SuiteFeatures = {},
 ): void {
   const resolvedFeatures: ResolvedFeatures = { ...DEFAULT_FEATURES, ...features };
@@ -141,12 +117,11 @@ export function testTransport(
 
 /** Runs one test with a new harness and queue, and cleans up whether it passes or fails. */
 async function runInFixture(
-  createHarness: () => DeprecatedHarness | Promise<DeprecatedHarness>,
+  createHarness: () => TransportHarness | Promise<TransportHarness>,
   features: ResolvedFeatures,
   run: (fixture: Fixture) => Promise<void>,
 ): Promise<void> {
-  // The cast is safe, because the fixture adapts transports of the deprecated type.
-  const harness = await createHarness() as TransportHarness;
+  const harness = await createHarness();
   const fixture = new Fixture(harness, features, await harness.queue());
   try {
     await run(fixture);

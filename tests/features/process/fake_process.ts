@@ -10,7 +10,7 @@ import { EventEmitter } from "node:events";
 import { format } from "node:util";
 import { type FakeClock, fakeClock } from "@bq/core/testing";
 import type { FromThread, Report, ToThread } from "../../../features/process/thread_messages.ts";
-import type { ReportedHealth, ReportedQueueHealth } from "../../../runtime/mod.ts";
+import type { Health, QueueHealth } from "../../../runtime/mod.ts";
 
 /** One end of the channel between a thread and its parent. The test plays the other end. */
 export class FakePort<In, Out> extends EventEmitter {
@@ -169,8 +169,8 @@ export function outcomeOf(promise: Promise<unknown>): Outcome {
 
 /** Returns the report of a thread whose one client works on "orders", with the given changes. */
 export function reportWith(
-  client: Partial<ReportedHealth> = {},
-  queue: Partial<ReportedQueueHealth> = {},
+  client: Partial<Health> = {},
+  queue: Partial<QueueHealth> = {},
 ): Report {
   const orders = {
     queue: "orders",
@@ -185,7 +185,7 @@ export function reportWith(
     lateResults: 0,
     ...queue,
   } as const;
-  const health: ReportedHealth = {
+  const health: Health = {
     ok: true,
     reasons: [],
     alive: true,
@@ -194,5 +194,12 @@ export function reportWith(
     queues: [orders],
     ...client,
   };
-  return { is: "report", healths: [health], events: [], starts: [], deadLetterQueues: {} };
+  return {
+    is: "report",
+    healths: [health],
+    events: [],
+    starts: [],
+    deadLetterQueues: {},
+    stallAfterMs: [],
+  };
 }

@@ -587,11 +587,3 @@ for (
 test("runWorker() refuses a first argument that is not a client", async () => {
   await assert.rejects(runWorker(memory() as never), /first argument is not a BabelQueue/);
 });
-
-test("runWorker() refuses a client of a release that has no runWorker()", async () => {
-  const olderClient = { run: doNothing, internals: {} };
-  await assert.rejects(runWorker(olderClient as never), {
-    code: "unsupported",
-    message: /from an older release/,
-  });
-});

@@ -68,18 +68,12 @@ test("stop() ends a stall, whose duration is 0 if the wall clock was set back", 
   assert.deepEqual(events.at(-1), { level: "info", type: "stallEnded", queue: "orders", forMs: 0 });
 });
 
-for (
-  const { what, report } of [
-    { what: "has not reported yet", report: undefined },
-    { what: "is from a release that reports no stallAfterMs", report: {} },
-  ]
-) {
-  test(`a thread that ${what} causes no stall`, () => {
-    const events: BabelQueueEvent[] = [];
-    const watch = new SilenceWatch([{ report }], { now: () => 0 }, (event) => events.push(event));
+test("a thread that has not reported yet causes no stall", () => {
+  const events: BabelQueueEvent[] = [];
+  const threads = [{ report: undefined }];
+  const watch = new SilenceWatch(threads, { now: () => 0 }, (event) => events.push(event));
 
-    for (let step = 0; step < 60; step++) watch.step();
+  for (let step = 0; step < 60; step++) watch.step();
 
-    assert.deepEqual(events, []);
-  });
-}
+  assert.deepEqual(events, []);
+});

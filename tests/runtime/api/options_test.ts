@@ -546,3 +546,18 @@ for (const [option, advice] of Object.entries(BULLMQ_EQUIVALENTS)) {
     await bq.close();
   });
 }
+
+const REMOVED_OPTIONS = [
+  { name: "deadLetterQueue", options: { deadLetterQueue: "graveyard" } },
+  { name: "deadLetterSuffix", options: { deadLetterSuffix: "-bad" } },
+  { name: "retry.maxHoldMs", options: { retry: { maxHoldMs: 1_000 } } },
+];
+
+for (const { name, options } of REMOVED_OPTIONS) {
+  test(`the option '${name}' is rejected by name, and not ignored`, () => {
+    assert.throws(() => new BabelQueue(memory(), options as never), {
+      code: "invalid_option",
+      message: new RegExp(`'${name}': unknown option`),
+    });
+  });
+}

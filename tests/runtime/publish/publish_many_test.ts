@@ -222,18 +222,13 @@ const CALL_OPTIONS = [
 ];
 
 for (const { name, options } of CALL_OPTIONS) {
-  test(`publishMany() ignores '${name}' on an item, and warns once`, () =>
-    withClient({}, async ({ bq, seen }) => {
-      for (let n = 0; n < 2; n++) await bq.publishMany([{ message: URN, data: {}, ...options }]);
-      const warnings = seen.of("warning").filter(({ code }) => code === "optionIgnored");
-      assert.deepEqual(warnings.map(({ message }) => message.split(" ")[0]), [`'${name}'`]);
-      assert.equal((await bq.size()).ready, 2);
+  test(`publishMany() rejects '${name}' on an item, and sends nothing`, () =>
+    withClient({}, async ({ bq }) => {
+      const items = [{ message: URN, data: {} }, { message: URN, data: {}, ...options }];
+      await assert.rejects(bq.publishMany(items), {
+        code: "invalid_option",
+        message: new RegExp(`'items\\[1\\]\\.${name}'.*second argument`),
+      });
+      assert.equal((await bq.size()).ready, 0);
     }));
 }
-
-test("publishMany() does not warn if an item has the same signal and timeoutMs as the call", () =>
-  withClient({}, async ({ bq, seen }) => {
-    const options = { signal: new AbortController().signal, timeoutMs: 5_000 };
-    await bq.publishMany([{ message: URN, data: {}, ...options }], options);
-    assert.deepEqual(seen.of("warning"), []);
-  }));

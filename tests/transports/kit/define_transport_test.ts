@@ -12,7 +12,8 @@
  */
 
 import assert from "node:assert/strict";
-import { fakeClock, settleOne } from "@bq/core/testing";
+import { fakeClock } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import {
   type Book,
   defineTransport,
@@ -24,7 +25,7 @@ import {
   type Source,
   tooLargeOutcome,
 } from "@bq/core/transport";
-import { memoryPolicy } from "../../../transports/memory/mod.ts";
+import { memoryPolicy } from "../../../transports/memory/policy.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const ACK = { kind: "ack" } as const;

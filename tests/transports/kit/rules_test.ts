@@ -10,17 +10,16 @@
 import assert from "node:assert/strict";
 import { BabelQueueError, ConnectionError, PublishUncertainError } from "@bq/core";
 import {
-  cannotOpen,
   failedOutcome,
   firstOf,
   NO_HEADERS,
-  notOpen,
   type PublishDelay,
   refuseDelays,
   uncertainOutcome,
   withTimeout,
 } from "@bq/core/transport";
 import { fakeClock } from "@bq/core/testing";
+import { cannotOpen, notOpen } from "../../../transports/kit/rules.ts";
 import { systemClock } from "@bq/core/codec";
 import { test } from "../../fixtures/harness.ts";
 

@@ -1,12 +1,12 @@
 /**
  * Warns when a middleware may be replacing the handler's data by accident. A value passed to `next`
- * becomes that data, but older middleware may assume that `next` ignores its argument.
+ * becomes that data, which is easy to overlook in a call such as `.then(next)`.
  *
  * @module
  */
 
-import type { BabelQueueEvent } from "../../runtime/api/events.ts";
-import type { Middleware } from "../../runtime/api/plugin.ts";
+import type { BabelQueueEvent } from "./events.ts";
+import type { Middleware } from "./plugin.ts";
 
 /**
  * Wraps a middleware that was registered as a plain function. The wrapper behaves the same, but

@@ -3,8 +3,8 @@
  * Pins the members of `MessageContext` (`runtime/api/context.ts`) and `PublishMessage`
  * (`runtime/publish/publish_plugins.ts`).
  *
- * Other releases in the same process read these members, so none may be renamed. A new member can
- * collide with a field that a user's plugin sets, so it needs a setter or a `~` prefix.
+ * A new member can collide with a field that a user's plugin sets, so it needs a setter or a `~`
+ * prefix.
  *
  * @module
  * @level unit
@@ -12,10 +12,10 @@
 
 import { Jobs } from "@bq/core/jobs";
 import assert from "node:assert/strict";
-import { MessageContext } from "../../runtime/api/context.ts";
-import { PublishMessage } from "../../runtime/publish/publish_plugins.ts";
-import { withClient } from "../fixtures/client.ts";
-import { test } from "../fixtures/harness.ts";
+import { MessageContext } from "../../../runtime/api/context.ts";
+import { PublishMessage } from "../../../runtime/publish/publish_plugins.ts";
+import { withClient } from "../../fixtures/client.ts";
+import { test } from "../../fixtures/harness.ts";
 
 const URN = "urn:babel:users:export";
 
@@ -43,8 +43,7 @@ test("PublishMessage has exactly the pinned members", () => {
 
 const PLUGIN_FIELDS = [
   { hook: "publish", field: "origin" },
-  { hook: "handle", field: "runState" },
-  { hook: "handle", field: "runAbort" },
+  { hook: "handle", field: "run" },
 ] as const;
 
 for (const { hook, field } of PLUGIN_FIELDS) {

@@ -1,7 +1,7 @@
 /**
- * Tests the `dataReplaced` warning (`internal/compat/middleware.ts`).
+ * Tests the `dataReplaced` warning (`runtime/api/replaced_data.ts`).
  *
- * A value passed to `next` replaces the handler's data. Older middleware may pass one by accident,
+ * A value passed to `next` replaces the handler's data. Middleware may pass one by accident,
  * as in `.then(next)`, so the client warns about a plain function, but not about a plugin object.
  *
  * @module
@@ -10,8 +10,8 @@
 
 import type { Middleware, Plugin } from "@bq/core";
 import assert from "node:assert/strict";
-import { withClient } from "../fixtures/client.ts";
-import { test } from "../fixtures/harness.ts";
+import { withClient } from "../../fixtures/client.ts";
+import { test } from "../../fixtures/harness.ts";
 
 const URN = "urn:babel:orders:created";
 

@@ -6,7 +6,7 @@
  * @module
  */
 
-import { type ZsetKeys, zsetKeys } from "@bq/redis";
+import { type ZsetKeys, zsetKeys } from "../../transports/redis/layouts/zset.ts";
 import { RespClient } from "../../tests/fixtures/brokers/mod.ts";
 import type { Script } from "../../transports/redis/client.ts";
 import { ZSET_WORK } from "../../transports/redis/lua/scripts.ts";

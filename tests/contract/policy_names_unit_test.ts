@@ -11,7 +11,6 @@
 
 import assert from "node:assert/strict";
 import { decide, type DecideOptions, type Outcome } from "../../runtime/delivery/decide.ts";
-import { pulsarQueueName } from "../../transports/pulsar/policy.ts";
 import { test } from "../fixtures/harness.ts";
 import { blockOf, optionsWith, POLICIES, subjectWith } from "./decisions.ts";
 
@@ -81,13 +80,6 @@ test("the dead-letter suffix on sqs is inserted before a trailing .fifo", () => 
 test("the partitions of a pulsar topic share one dead-letter topic", () => {
   const topic = "persistent://t/ns/shop-partition-3";
   assert.equal(deadLetterQueueOn("pulsar shared", topic), "persistent://t/ns/shop.dlq");
-});
-
-test("pulsarQueueName() strips a topic's namespace and numeric partition suffix", () => {
-  assert.equal(pulsarQueueName("persistent://t/ns/shop-partition-3"), "shop");
-  assert.equal(pulsarQueueName("persistent://t/ns/shop"), "shop");
-  assert.equal(pulsarQueueName("shop"), "shop");
-  assert.equal(pulsarQueueName("shop-partition-x"), "shop-partition-x");
 });
 
 // Redis always dead-letters a poison message, even if dead-lettering is turned off.

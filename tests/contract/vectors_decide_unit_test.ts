@@ -18,7 +18,6 @@ import { pulsarCounting } from "../../transports/pulsar/message.ts";
 import { bytes } from "../fixtures/bytes.ts";
 import { UnknownUrnError } from "../../core/errors.ts";
 import { retryDelayMs } from "../../runtime/api/retry.ts";
-import { pulsarQueueName } from "../../transports/pulsar/policy.ts";
 import { test } from "../fixtures/harness.ts";
 import { backoffWith, NOW_MS, POLICIES } from "./decisions.ts";
 import {
@@ -264,9 +263,8 @@ test("Pulsar: dead_letter.attempts is 1 if maxAttempts is 1", () => {
   assert.equal(JSON.parse(record.text).dead_letter.attempts, 1);
 });
 
-test("Pulsar: a partition's queue and dead-letter topic have no partition number", () => {
+test("Pulsar: a partition's dead-letter topic has no partition number", () => {
   const queue = "persistent://t/ns/shop-partition-3";
-  assert.equal(pulsarQueueName(queue), "shop");
   const options = { deadLetter: true, maxAttempts: 1 };
   const { queue: target } = recordOf(decideOn("pulsar shared", FAILED_OUTCOME, options, { queue }));
   assert.equal(target, "persistent://t/ns/shop.dlq");

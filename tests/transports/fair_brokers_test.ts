@@ -212,7 +212,7 @@ testBroker("redis zset", await brokers.absentRedis(), brokers.startRedis, {
 });
 
 function quorum({ url }: Place): Transport {
-  return rabbitmq(url, { declare: { arguments: { "x-queue-type": "quorum" } } });
+  return rabbitmq(url, { arguments: { "x-queue-type": "quorum" } });
 }
 
 testBroker("rabbitmq classic", await brokers.absentRabbitmq(), brokers.startRabbitmq, {

@@ -319,6 +319,7 @@ function toForeignProperties(
     if (toHeaderValue(getOwn(plainValues, name)) === "") properties.set(name, value);
   }
   for (const [name, value] of Object.entries(headers ?? {})) {
+    // A contract property overrides a header with the same name. Contract: C304, G6.
     if (CONTRACT_PROPERTIES.has(name)) continue;
     const isUnchanged = Object.hasOwn(plainValues, name) &&
       toHeaderValue(plainValues[name]) === value;

@@ -20,4 +20,3 @@
 export { artemis, type ArtemisTransport, transportFromUrl } from "./transport.ts";
 export type { ArtemisClientOptions, ArtemisOptions } from "./options.ts";
 export type { AmqpConnection, AmqpConnectionEvent } from "./client.ts";
-export { artemisPolicy, type ArtemisPolicyOptions } from "./policy.ts";

@@ -6,11 +6,7 @@
 
 import type { SettlementPolicy } from "@bq/core/transport";
 
-/**
- * Options of {@linkcode artemisPolicy}.
- *
- * @internal Exported for the packages of this library.
- */
+/** Options of {@linkcode artemisPolicy}. */
 export interface ArtemisPolicyOptions {
   /**
    * True if the broker can schedule messages. If false, the worker delays retries locally.
@@ -29,7 +25,6 @@ export interface ArtemisPolicyOptions {
  *
  * @param options Whether the broker can delay messages.
  * @returns The frozen policy.
- * @internal Exported for the packages of this library.
  */
 // The values follow the decision table in `docs/contract/artemis.md`. Contract: X12–X16.
 export function artemisPolicy(options: ArtemisPolicyOptions = {}): SettlementPolicy {

@@ -168,6 +168,7 @@ function buildApplicationProperties(
     if (isBytes(value) && !ENVELOPE_PROPERTIES.includes(name)) properties[name] = value;
   }
   for (const [name, value] of Object.entries(outgoingHeaders(outgoing) ?? NO_HEADERS)) {
+    // A contract property overrides a header with the same name. Contract: C304, G6.
     if (ENVELOPE_PROPERTIES.includes(name) || DEAD_LETTER_PROPERTIES.includes(name)) continue;
     // Headers are strings, but subscription filters compare types. So if a header is unchanged,
     // keep the original value, which may be a number.

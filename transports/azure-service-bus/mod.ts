@@ -19,4 +19,3 @@ export { serviceBus, type ServiceBusTransport, transportFromUrl } from "./transp
 export type { NamespaceOptions, ServiceBusClientOptions, ServiceBusOptions } from "./options.ts";
 export type { ServiceBusClient } from "./client.ts";
 export type { AccessToken, TokenCredential } from "./connecting/tokens.ts";
-export { serviceBusPolicy } from "./policy.ts";

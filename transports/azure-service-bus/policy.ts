@@ -26,7 +26,6 @@ const MAX_PREFETCH = 10;
  * @param options Set `sessions` if any queue, topic or subscription uses sessions. The worker then
  *   does not prefetch, because that would lock additional sessions.
  * @returns The frozen policy.
- * @internal Exported for the packages of this library.
  */
 // The rules for retries, dead letters and unknown URNs. Contract: A4, A13–A17, A20.
 export function serviceBusPolicy(

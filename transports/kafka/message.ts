@@ -254,6 +254,7 @@ function restoreNullValue(body: Uint8Array, source: SourceRecord): Uint8Array | 
  * duplicates. A header in `message.headers` replaces all the source's headers of the same name, or
  * removes them if its value is empty.
  */
+// A contract header overrides a header with the same name. Contract: C304, G6.
 function mergeForeignHeaders(message: Outgoing, source: SourceRecord | undefined): RecordHeaders {
   const overrides = message.headers ?? {};
   if (source === undefined) {

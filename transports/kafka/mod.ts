@@ -23,12 +23,11 @@ export type {
   KafkaClientLike,
   KafkaOptions,
   SaslMechanism,
-  TopicOptions,
   TopicSize,
 } from "./options.ts";
 export { type ReinjectorOptions, RetryReinjector } from "./tiers/reinjector.ts";
 export { checkTopics, createTopics, type TopicFinding } from "./admin/admin.ts";
-export { DEFAULT_RETRY_TIERS_MS, retryTopic } from "./tiers/choose_tier.ts";
+export { DEFAULT_RETRY_TIERS_MS } from "./tiers/choose_tier.ts";
 export type {
   ConsumerEvents,
   ConsumerSetup,
@@ -61,4 +60,3 @@ export type {
 export type { Compression } from "./records/codecs.ts";
 export { kafkajsClient, type KafkajsOptions } from "./clients/kafkajs/user_client.ts";
 export { platformaticClient, type PlatformaticOptions } from "./clients/platformatic/client.ts";
-export { kafkaPolicy, type KafkaPolicyOptions } from "./policy.ts";

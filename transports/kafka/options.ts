@@ -257,7 +257,7 @@ const checkObject: OptionCheck = (name, value) => {
 };
 
 /** Maps each key of the URL's query to the option that it sets. `parseUrl` handles `ssl`. */
-export const URL_KEYS: UrlKeys<KafkaOptions> = {
+const URL_KEYS: UrlKeys<KafkaOptions> = {
   sasl: (mechanism) => ({ saslMechanism: mechanism as "plain" }),
   group: (groupId) => ({ groupId }),
   prefix: (prefix) => ({ prefix }),

@@ -8,11 +8,7 @@
 import type { SettlementPolicy } from "@bq/core/transport";
 import { chooseRetryTier } from "./tiers/choose_tier.ts";
 
-/**
- * Options of {@linkcode kafkaPolicy}.
- *
- * @internal Exported for the packages of this library.
- */
+/** Options of {@linkcode kafkaPolicy}. */
 export interface KafkaPolicyOptions {
   /** True if retry tiers, the topics on which retries wait for a fixed delay, are configured. */
   readonly tiers: boolean;
@@ -27,7 +23,6 @@ export interface KafkaPolicyOptions {
  *
  * @param options `tiers`: whether retry tiers are configured.
  * @returns The frozen policy.
- * @internal Exported for the packages of this library.
  */
 // The values follow the decision table in docs/contract/kafka.md. Contract: K14, K25, K50–K54.
 export function kafkaPolicy(options: KafkaPolicyOptions): SettlementPolicy {

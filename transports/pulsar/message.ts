@@ -98,6 +98,7 @@ export function toMessage(
   const headers = outgoingHeaders(outgoing);
   // A header may be named `__proto__`, which needs an object without a prototype.
   const properties: Record<string, string> = headers === undefined ? {} : Object.create(null);
+  // A contract property overrides a header with the same name. Contract: C304, G6.
   for (const name in headers) if (!RESERVED_PROPERTIES.has(name)) properties[name] = headers[name]!;
   // The _projection_ is the envelope fields that the reserved properties repeat. A `verbatim` copy,
   // or a copy whose body cannot be decoded, keeps the original's reserved properties instead.

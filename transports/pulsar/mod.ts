@@ -24,9 +24,4 @@ export type {
   PulsarClientMessage,
   PulsarClientProducer,
 } from "./clients/native_types.ts";
-export {
-  pulsarPolicy,
-  type PulsarPolicyOptions,
-  pulsarQueueName,
-  type PulsarSubscriptionType,
-} from "./policy.ts";
+export type { PulsarSubscriptionType } from "./policy.ts";

@@ -10,26 +10,10 @@ import type { SettlementPolicy } from "@bq/core/transport";
 /** Pulsar's subscription types, spelled as in `pulsar-client`. */
 export type PulsarSubscriptionType = "Exclusive" | "Failover" | "Shared" | "KeyShared";
 
-/**
- * Options of {@linkcode pulsarPolicy}.
- *
- * @internal Exported for the packages of this library.
- */
+/** Options of {@linkcode pulsarPolicy}. */
 export interface PulsarPolicyOptions {
   /** Decides who delays a retry: the broker on `Shared` and `KeyShared`, otherwise the worker. */
   readonly subscriptionType: PulsarSubscriptionType;
-}
-
-/**
- * Returns the queue name of a topic: the part after the last slash, without a partition number.
- *
- * @param topic A queue name or a full topic name.
- * @returns For example, `orders` for `persistent://public/default/orders-partition-2`.
- * @internal Exported for the packages of this library.
- */
-// Contract: P2.
-export function pulsarQueueName(topic: string): string {
-  return withoutPartition(topic.slice(topic.lastIndexOf("/") + 1));
 }
 
 /**
@@ -57,7 +41,6 @@ export function withoutPartition(topic: string): string {
  *
  * @param options `subscriptionType`: the type of the subscription.
  * @returns The frozen policy.
- * @internal Exported for the packages of this library.
  */
 // Contract: P11–P18.
 export function pulsarPolicy(options: PulsarPolicyOptions): SettlementPolicy {

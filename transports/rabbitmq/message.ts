@@ -194,6 +194,7 @@ function cachedContractHeaders(
   return headers;
 }
 
+/** A contract header overrides a foreign header with the same name. Contract: C304, G6. */
 function mergeHeaders(
   projection: Projection | null,
   extraHeaders: RabbitHeaders | undefined,

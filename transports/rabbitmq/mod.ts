@@ -29,5 +29,4 @@ export type {
   RabbitProperties,
   RabbitQueueState,
 } from "./client.ts";
-export { rabbitmqPolicy, type RabbitmqPolicyOptions } from "./policy.ts";
-export { delayQueueOf, DELAYS_MS, quorumDelayQueueOf } from "./publishing/delays.ts";
+export { quorumDelayQueueOf } from "./publishing/delays.ts";

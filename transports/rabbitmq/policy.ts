@@ -17,11 +17,7 @@ const MAX_UNSETTLED_MS = 900_000;
 /** Maximum number of messages that a worker prefetches, in addition to those being handled. */
 const MAX_PREFETCH = 1_000;
 
-/**
- * Options of {@linkcode rabbitmqPolicy}.
- *
- * @internal Exported for the packages of this library.
- */
+/** Options of {@linkcode rabbitmqPolicy}. */
 export interface RabbitmqPolicyOptions {
   /**
    * True if the broker can delay a message, through delay queues or a delay exchange. If false,
@@ -57,7 +53,6 @@ export interface RabbitmqPolicyOptions {
  *
  * @param options How the broker delays messages, and whether the worker may prefetch.
  * @returns The frozen policy.
- * @internal Exported for the packages of this library.
  */
 // This implements the decision table in docs/contract/rabbitmq.md. Contract: Q7–Q14.
 export function rabbitmqPolicy(

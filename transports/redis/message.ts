@@ -40,7 +40,7 @@ const MAX_DECODED_BYTES = 4_194_304;
 
 /**
  * Wraps a body and its headers in a frame. Returns `body` itself if there are no usable headers, or
- * if the body is not valid UTF-8. Contract: R80.
+ * if the body is not valid UTF-8. Contract: R80, G6.
  */
 export function frame(
   body: Uint8Array,

@@ -23,15 +23,7 @@ export { redisCompanion, type RedisCompanionOptions } from "./companion/companio
 export type { RedisClientOptions, RedisOptions } from "./options.ts";
 export type { ConnectionListener, RedisArgument, RedisClient, RedisReply } from "./client.ts";
 export type { RedisClientLike } from "./clients/adapt.ts";
-export { ioredisClient, type IoredisLike } from "./clients/ioredis.ts";
-export {
-  nodeRedisClient,
-  type NodeRedisCommandOptions,
-  type NodeRedisLike,
-} from "./clients/node_redis.ts";
+export type { IoredisLike } from "./clients/ioredis.ts";
+export type { NodeRedisCommandOptions, NodeRedisLike } from "./clients/node_redis.ts";
 export type { BunRedisLike } from "./clients/bun_redis.ts";
 export type { DenoRedisLike } from "./clients/deno_redis.ts";
-export { type LegacyKeys, legacyKeys } from "./layouts/legacy.ts";
-export { type ZsetKeys, zsetKeys } from "./layouts/zset.ts";
-export { delayedScore } from "./layouts/layout.ts";
-export { redisPolicy, type RedisPolicyOptions } from "./policy.ts";

@@ -8,11 +8,7 @@
 
 import type { CompanionSupport, SettlementPolicy } from "@bq/core/transport";
 
-/**
- * Options of {@linkcode redisPolicy}.
- *
- * @internal Exported for the packages of this library.
- */
+/** Options of {@linkcode redisPolicy}. */
 export interface RedisPolicyOptions {
   /** The storage layout: `legacy` uses lists, and `zset` is Laravel's layout with sorted sets. */
   readonly layout: "legacy" | "zset";
@@ -26,7 +22,6 @@ export interface RedisPolicyOptions {
  * @param options The layout. With `zset`, Redis delays retries, and bodies must have `attempts`.
  *   With `legacy`, the worker waits out a delay itself.
  * @returns The frozen policy.
- * @internal Exported for the packages of this library.
  */
 // The values come from the tables in docs/contract/redis.md. Contract: R50, R76, R78.
 export function redisPolicy(options: RedisPolicyOptions): SettlementPolicy {

@@ -146,6 +146,7 @@ export function buildAttributes(
   const userAttributes = new Map<string, Attribute>();
   for (const name of Object.keys(headers)) {
     const value = headers[name]!;
+    // A contract attribute overrides a header with the same name. Contract: C304, G6.
     if (RESERVED_NAMES.has(name)) continue;
     // If the header is unchanged, reuse the received attribute so that it keeps its data type.
     const previous = Object.hasOwn(sourceAttributes, name) ? sourceAttributes[name]! : undefined;

@@ -21,7 +21,6 @@ export { sqs, type SqsTransport, transportFromUrl } from "./transport.ts";
 export type { SqsClientOptions, SqsOptions } from "./options.ts";
 export type { SqsClient } from "./client.ts";
 export type { CreateQueuesOptions } from "./admin/admin.ts";
-export { sqsPolicy } from "./policy.ts";
 export type { AwsCredentials, AwsCredentialsOption } from "./connecting/credentials.ts";
 export type { LambdaContext, SqsBatchResponse, SqsEvent, SqsRecord } from "./lambda/event.ts";
 export { sqsLambda, type SqsLambdaHandler, type SqsLambdaOptions } from "./lambda/handler.ts";

@@ -50,7 +50,6 @@ function sqsDeadLetterQueue(queue: string, suffix: string = "-dlq"): string {
  * message at fault.
  *
  * @returns The frozen policy.
- * @internal Exported for the packages of this library.
  */
 // Contract: the table in docs/contract/sqs.md, S20–S28.
 export function sqsPolicy(): SettlementPolicy {

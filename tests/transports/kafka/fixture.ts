@@ -7,13 +7,8 @@
 
 import { Buffer } from "node:buffer";
 import { systemClock } from "@bq/core/codec";
-import {
-  type IncomingRecord,
-  type KafkaClient,
-  kafkajsClient,
-  type KafkajsLike,
-  type TopicOptions,
-} from "@bq/kafka";
+import { type IncomingRecord, type KafkaClient, kafkajsClient, type KafkajsLike } from "@bq/kafka";
+import type { TopicOptions } from "../../../transports/kafka/options.ts";
 import type { TransportContext, TransportEvent } from "@bq/core/transport";
 import { fieldText } from "../../fixtures/bytes.ts";
 import { context } from "../../fixtures/context.ts";

@@ -11,7 +11,8 @@
  */
 
 import assert from "node:assert/strict";
-import { RetryReinjector, retryTopic } from "@bq/kafka";
+import { RetryReinjector } from "@bq/kafka";
+import { retryTopic } from "../../../transports/kafka/tiers/choose_tier.ts";
 import { systemClock } from "@bq/core/codec";
 import { fieldText } from "../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";

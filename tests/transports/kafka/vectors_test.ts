@@ -12,15 +12,16 @@
 
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../features/testing/settle_one.ts";
 import { BabelQueueError } from "@bq/core";
 import { reconcile, systemClock } from "@bq/core/transport";
-import { DEFAULT_RETRY_TIERS_MS, kafka, retryTopic } from "@bq/kafka";
+import { DEFAULT_RETRY_TIERS_MS, kafka } from "@bq/kafka";
 import { bytes, fieldText } from "../../fixtures/bytes.ts";
 import {
   chooseDelayTier,
   chooseRetryTier,
   dueMs,
+  retryTopic,
 } from "../../../transports/kafka/tiers/choose_tier.ts";
 import { buildForwardRecord, kafkaCounting } from "../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";

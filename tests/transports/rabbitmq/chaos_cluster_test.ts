@@ -12,8 +12,13 @@
 
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
-import { delayQueueOf, quorumDelayQueueOf, rabbitmq, type RabbitmqOptions } from "@bq/rabbitmq";
-import { delayArguments, spareQueueOf } from "../../../transports/rabbitmq/publishing/delays.ts";
+import { rabbitmq, type RabbitmqOptions } from "@bq/rabbitmq";
+import {
+  delayArguments,
+  delayQueueOf,
+  quorumDelayQueueOf,
+  spareQueueOf,
+} from "../../../transports/rabbitmq/publishing/delays.ts";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import {
   absentRabbitmq,

@@ -11,7 +11,7 @@
 
 import assert from "node:assert/strict";
 import { type BabelQueueOptions, RetryAfterError } from "@bq/core";
-import { delayQueueOf } from "@bq/rabbitmq";
+import { delayQueueOf } from "../../../transports/rabbitmq/publishing/delays.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";

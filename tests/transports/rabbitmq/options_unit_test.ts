@@ -12,18 +12,16 @@
 import assert from "node:assert/strict";
 import amqp from "amqplib";
 import { BabelQueueError } from "@bq/core";
+import { rabbitmq, type RabbitmqOptions } from "@bq/rabbitmq";
+import { rabbitmqPolicy, type RabbitmqPolicyOptions } from "../../../transports/rabbitmq/policy.ts";
+import { dial } from "../../../transports/rabbitmq/connection.ts";
+import { ignoredTlsWarning, resolveOptions } from "../../../transports/rabbitmq/options.ts";
 import {
   delayQueueOf,
   DELAYS_MS,
   quorumDelayQueueOf,
-  rabbitmq,
-  type RabbitmqOptions,
-  rabbitmqPolicy,
-  type RabbitmqPolicyOptions,
-} from "@bq/rabbitmq";
-import { dial } from "../../../transports/rabbitmq/connection.ts";
-import { ignoredTlsWarning, resolveOptions } from "../../../transports/rabbitmq/options.ts";
-import { roundUpDelay } from "../../../transports/rabbitmq/publishing/delays.ts";
+  roundUpDelay,
+} from "../../../transports/rabbitmq/publishing/delays.ts";
 import { test } from "../../fixtures/harness.ts";
 import type { SocketOptions } from "amqplib";
 

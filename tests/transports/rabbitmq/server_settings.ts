@@ -11,8 +11,11 @@
 
 import assert from "node:assert/strict";
 import { isTooLargeError } from "@bq/core/transport";
-import { delayQueueOf, quorumDelayQueueOf } from "@bq/rabbitmq";
-import { spareQueueOf } from "../../../transports/rabbitmq/publishing/delays.ts";
+import {
+  delayQueueOf,
+  quorumDelayQueueOf,
+  spareQueueOf,
+} from "../../../transports/rabbitmq/publishing/delays.ts";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import type { RunningRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { bytes } from "../../fixtures/bytes.ts";

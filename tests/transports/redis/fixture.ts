@@ -7,11 +7,11 @@
 
 import type { Delivery, Subscription, Transport } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";
-import { legacyKeys, redis, type RedisOptions, type RedisTransport, zsetKeys } from "@bq/redis";
+import { redis, type RedisOptions, type RedisTransport } from "@bq/redis";
 import { QueueFixture } from "../../fixtures/queue_fixture.ts";
 import { bytes, latin, latinText } from "../../fixtures/bytes.ts";
-import { legacyLayout } from "../../../transports/redis/layouts/legacy.ts";
-import { zsetLayout } from "../../../transports/redis/layouts/zset.ts";
+import { legacyKeys, legacyLayout } from "../../../transports/redis/layouts/legacy.ts";
+import { zsetKeys, zsetLayout } from "../../../transports/redis/layouts/zset.ts";
 import { RespClient } from "../../fixtures/brokers/mod.ts";
 
 /** Returns random bytes, for the context that `Transport.open` takes. */

@@ -5,15 +5,10 @@
  * @module
  */
 
-import {
-  ioredisClient,
-  type IoredisLike,
-  legacyKeys,
-  redis,
-  type RedisClientLike,
-  type RedisOptions,
-  zsetKeys,
-} from "@bq/redis";
+import { type IoredisLike, redis, type RedisClientLike, type RedisOptions } from "@bq/redis";
+import { ioredisClient } from "../../../transports/redis/clients/ioredis.ts";
+import { legacyKeys } from "../../../transports/redis/layouts/legacy.ts";
+import { zsetKeys } from "../../../transports/redis/layouts/zset.ts";
 import { systemClock } from "@bq/core/codec";
 import type { HarnessTransportOptions, SuiteFeatures, TransportHarness } from "@bq/core/testing";
 import { Cluster, Redis } from "ioredis";

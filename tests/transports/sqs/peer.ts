@@ -5,7 +5,7 @@
  * @module
  */
 
-import { sqsPolicy } from "@bq/sqs";
+import { sqsPolicy } from "../../../transports/sqs/policy.ts";
 
 /** An attribute as it is on the wire. `BinaryValue` is in base64. */
 export interface WireAttribute {

@@ -58,8 +58,7 @@ export interface ServiceBusRestOptions extends NamespaceOptions {
  * `credentials` function throws, the transport calls it again until the publish times out.
  *
  * @param options A connection string, or {@linkcode ServiceBusRestOptions}.
- * @param more More options, when `options` is a connection string or a URL. A number is ignored,
- *   because `urls.map(serviceBusRest)` passes the index here.
+ * @param more More options, when `options` is a connection string or a URL.
  * @returns The transport, for the constructor of `BabelQueue`.
  * @throws {BabelQueueError} `invalid_option`, with the option and the reason.
  *

@@ -76,8 +76,8 @@ export async function diagnose(
       `the broker's offsets.retention.minutes. If no member of the group '${groupId}' reads a ` +
         "topic for that many minutes, Kafka deletes the group's offsets for the topic, even " +
         "while workers run on other topics. Every message still in the topic is then handled " +
-        "again. Removed dead letters can also reappear if another SDK, or this library up to " +
-        "release 0.12.0, removed them (see docs/brokers/kafka.md#removed-dead-letters)",
+        "again. Removed dead letters can also reappear if another SDK or Kafka's own tools " +
+        "removed them (see docs/brokers/kafka.md#removed-dead-letters)",
       "keep offsets.retention.minutes at least as long as the retention of the work topics and " +
         "retry tiers; both default to 7 days",
     ),

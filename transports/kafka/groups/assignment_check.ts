@@ -1,9 +1,9 @@
 /**
  * Finds out why a group member has no partitions, for `subscription.ts` and `tiers/reinjector.ts`.
  *
- * Usually the group just has more members than partitions. But a group leader from another SDK or
- * an earlier release skips any topic that its ACLs do not let it describe. That topic is then
- * _unassigned_: no member reads it, and no request fails. Its unread records are _stranded_.
+ * Usually the group just has more members than partitions. But a group leader from another SDK
+ * skips any topic that its ACLs do not let it describe. That topic is then _unassigned_: no member
+ * reads it, and no request fails. Its unread records are _stranded_.
  *
  * A member with partitions sends no request here. A member without partitions describes its group
  * once after each join, because the assignment cannot change until the next join. Only

@@ -68,8 +68,8 @@ export function writeNote(
   const crashPairs = crashes.map(([recordOffset, count]) =>
     encodeVarint(recordOffset - offset) + encodeVarint(BigInt(count))
   );
-  // Workers of version 0.4.0 reject a note with an extra field. So `crashedUntil` is written as a
-  // crash count of 0, at the offset where the crash will be forgotten.
+  // The stored format has no field for `crashedUntil`, so it is written as a crash count of 0, at
+  // the offset where the crash will be forgotten.
   if (crashedUntil !== undefined && crashedUntil + CRASH_LIFESPAN > offset) {
     crashPairs.unshift(encodeVarint(crashedUntil + CRASH_LIFESPAN - offset) + encodeVarint(0n));
   }

@@ -68,7 +68,10 @@ export class Topic {
   }
 }
 
-/** Returns the queue name of a topic or partition: bare inside the `TopicSpace`, otherwise full. */
+/**
+ * Returns the queue name of a topic or partition, without a partition number. The name is bare
+ * inside the `TopicSpace`, and otherwise full. Contract: P2.
+ */
 export function queueOfTopic(name: string, { tenant, namespace, prefix }: TopicSpace): string {
   const topic = name.replace(/-partition-\d+$/, "");
   const spacePrefix = `persistent://${tenant}/${namespace}/${prefix}`;

@@ -23,7 +23,7 @@ const PREFIX_ADVICE = `set 'clientOptions.keyPrefix' instead. ${DRAIN_FIRST_ADVI
 export function ignoredSettings(options: ResolvedOptions): string[] {
   const { client, cluster, server, url } = options;
   if (isClient(options.clientOptions)) {
-    return ["a client in 'connection' or 'clientOptions' is ignored: pass it as 'client'"];
+    return ["a client in 'clientOptions' is ignored: pass it as 'client'"];
   }
   const clientOptions: Settings = { ...options.clientOptions };
   if (client !== undefined) return ignoredWithClient(clientOptions, client);
@@ -156,5 +156,5 @@ function conflicts(value: unknown, actual: unknown): boolean {
 function noEffectWarning(names: readonly string[], reason: string): string[] {
   if (names.length === 0) return [];
   const list = names.map((name) => `'${name}'`).join(", ");
-  return [`setting ${list} in 'clientOptions' (or 'connection') has no effect ${reason}`];
+  return [`setting ${list} in 'clientOptions' has no effect ${reason}`];
 }

@@ -261,7 +261,6 @@ export function appendSettles(
  * @param nowMs Now, in Unix milliseconds.
  * @param delayMs The delay, in milliseconds.
  * @returns Unix seconds: now rounded down, plus the delay rounded up.
- * @internal Exported for the packages of this library.
  */
 // A delayed publish has this score in the delayed set. Contract: R6.
 export function delayedScore(nowMs: number, delayMs: number): number {

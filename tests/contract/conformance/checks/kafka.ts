@@ -11,18 +11,19 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { BabelQueueError } from "@bq/core";
-import { readEnvelope, reemit } from "@bq/core/codec";
+import { readEnvelope } from "@bq/core/codec";
+import { reemit } from "../../../../core/splice.ts";
 import { versionGate } from "@bq/core/transport";
-import { DEFAULT_RETRY_TIERS_MS, retryTopic } from "@bq/kafka";
+import { DEFAULT_RETRY_TIERS_MS } from "@bq/kafka";
 import { bytes, fieldText as textOf } from "../../../fixtures/bytes.ts";
 import {
   buildPublishRecord,
   buildRetryRecord,
   deliveryOf,
 } from "../../../../transports/kafka/message.ts";
-import { chooseRetryTier } from "../../../../transports/kafka/tiers/choose_tier.ts";
+import { chooseRetryTier, retryTopic } from "../../../../transports/kafka/tiers/choose_tier.ts";
 import { withGroupFixture } from "../../../transports/kafka/group_fixture.ts";
 import { headersOf } from "../../../transports/kafka/fixture.ts";
 import {

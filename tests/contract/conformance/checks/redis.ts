@@ -11,10 +11,12 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { type Delivery, reconcile } from "@bq/core/transport";
-import { readEnvelope, reemit } from "@bq/core/codec";
-import { delayedScore, zsetKeys } from "@bq/redis";
+import { readEnvelope } from "@bq/core/codec";
+import { reemit } from "../../../../core/splice.ts";
+import { delayedScore } from "../../../../transports/redis/layouts/layout.ts";
+import { zsetKeys } from "../../../../transports/redis/layouts/zset.ts";
 import { latin, latinText } from "../../../fixtures/bytes.ts";
 import { environment } from "../../../fixtures/harness.ts";
 import { Fixture, utf8 } from "../../../transports/redis/fixture.ts";

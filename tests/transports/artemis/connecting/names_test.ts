@@ -9,7 +9,7 @@
  */
 
 import assert from "node:assert/strict";
-import { artemisPolicy } from "@bq/artemis";
+import { artemisPolicy } from "../../../../transports/artemis/policy.ts";
 import { redrive } from "@bq/core/redrive";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";

@@ -11,16 +11,8 @@
 
 import assert from "node:assert/strict";
 import { BabelQueueError, ConnectionError } from "@bq/core";
-import {
-  checkTopics,
-  createTopics,
-  kafka,
-  type KafkaClient,
-  platformaticClient,
-  retryTopic,
-  topicsFor,
-} from "@bq/kafka";
-import { workTopicOf } from "../../../../transports/kafka/tiers/choose_tier.ts";
+import { checkTopics, createTopics, kafka, type KafkaClient, platformaticClient } from "@bq/kafka";
+import { retryTopic, workTopicOf } from "../../../../transports/kafka/tiers/choose_tier.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { resolveOptions } from "../../../../transports/kafka/options.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
@@ -28,7 +20,11 @@ import { SAMPLE_BODY } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { withGroupFixture } from "../group_fixture.ts";
 import { uniqueName } from "../fixture.ts";
-import { checkTopicsWith, createMissing } from "../../../../transports/kafka/admin/admin.ts";
+import {
+  checkTopicsWith,
+  createMissing,
+  topicsFor,
+} from "../../../../transports/kafka/admin/admin.ts";
 import type { KafkaConfig } from "kafkajs";
 
 const ignore = await absentKafka();

@@ -11,10 +11,11 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { BabelQueueError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
-import { kafka, type KafkajsLike, retryTopic } from "@bq/kafka";
+import { kafka, type KafkajsLike } from "@bq/kafka";
+import { retryTopic } from "../../../../transports/kafka/tiers/choose_tier.ts";
 import { bytes, fieldText } from "../../../fixtures/bytes.ts";
 import { buildPublishRecord, deliveryOf } from "../../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";

@@ -11,7 +11,7 @@
 
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
-import { quorumDelayQueueOf } from "@bq/rabbitmq";
+import { quorumDelayQueueOf } from "../../../../transports/rabbitmq/publishing/delays.ts";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";

@@ -10,10 +10,11 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import { Buffer } from "node:buffer";
 import { RetryAfterError } from "@bq/core";
-import { quorumDelayQueueOf, type RabbitMessage, type RabbitProperties } from "@bq/rabbitmq";
+import type { RabbitMessage, RabbitProperties } from "@bq/rabbitmq";
+import { quorumDelayQueueOf } from "../../../../transports/rabbitmq/publishing/delays.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { copyProperties } from "../../../../transports/rabbitmq/message.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";

@@ -13,10 +13,14 @@
 import assert from "node:assert/strict";
 import { type BabelQueueOptions, RetryAfterError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
-import { delayQueueOf, quorumDelayQueueOf, type RabbitmqOptions } from "@bq/rabbitmq";
+import { quorumDelayQueueOf, type RabbitmqOptions } from "@bq/rabbitmq";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { freshQueue } from "../../../fixtures/queue_fixture.ts";
-import { delayArguments, RENEW_MS } from "../../../../transports/rabbitmq/publishing/delays.ts";
+import {
+  delayArguments,
+  delayQueueOf,
+  RENEW_MS,
+} from "../../../../transports/rabbitmq/publishing/delays.ts";
 import { context } from "../../../fixtures/context.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";

@@ -10,7 +10,7 @@
  */
 
 import assert from "node:assert/strict";
-import { delayQueueOf } from "@bq/rabbitmq";
+import { delayQueueOf } from "../../../../transports/rabbitmq/publishing/delays.ts";
 import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { test } from "../../../fixtures/harness.ts";

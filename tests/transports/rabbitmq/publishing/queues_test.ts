@@ -12,7 +12,11 @@
 
 import assert from "node:assert/strict";
 import { type ConnectionError, RetryAfterError } from "@bq/core";
-import { DELAYS_MS, quorumDelayQueueOf, type rabbitmq } from "@bq/rabbitmq";
+import type { rabbitmq } from "@bq/rabbitmq";
+import {
+  DELAYS_MS,
+  quorumDelayQueueOf,
+} from "../../../../transports/rabbitmq/publishing/delays.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";

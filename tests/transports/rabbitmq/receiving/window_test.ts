@@ -13,7 +13,7 @@
 import assert from "node:assert/strict";
 import type { BabelQueue } from "@bq/core";
 import { memoryCompanion } from "@bq/core/companion";
-import { settleOne } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
 import type { Delivery } from "@bq/core/transport";
 import { rabbitmq } from "@bq/rabbitmq";
 import amqp from "amqplib";
@@ -458,20 +458,20 @@ for (
 
 // With `passive`, the worker cannot check for auto-delete, which makes a resize unsafe.
 for (
-  const { declare, warns } of [
-    { declare: undefined, warns: false },
-    { declare: "passive", warns: true },
+  const { queues, warns } of [
+    { queues: "declare", warns: false },
+    { queues: "passive", warns: true },
   ] as const
 ) {
   const verb = warns ? "warns" : "does not warn";
   test(
-    `with declare: ${declare}, a fair worker ${verb} that it raises a fixed prefetch`,
+    `with queues: '${queues}', a fair worker ${verb} that it raises a fixed prefetch`,
     () =>
       withFixture(broker(), async (fixture) => {
         await publishNumbered(fixture.client().bq, 1);
         const concurrency = { max: 1, fair: true, key: () => "one" };
         const options = { companion: memoryCompanion(), prefetch: 100, concurrency };
-        const transport = rabbitmq(broker().url, { ...(declare && { declare }) });
+        const transport = rabbitmq(broker().url, { queues });
         const warnings = await warningsAfterOneMessage(fixture, options, transport);
         assert.equal(
           /raises the prefetch that you set/.test(warnings.join()),

@@ -10,7 +10,8 @@
  */
 
 import { testTransport } from "@bq/core/testing";
-import { ioredisClient, nodeRedisClient } from "@bq/redis";
+import { ioredisClient } from "../../../../transports/redis/clients/ioredis.ts";
+import { nodeRedisClient } from "../../../../transports/redis/clients/node_redis.ts";
 import { Cluster } from "ioredis";
 import assert from "node:assert/strict";
 import { createCluster } from "redis";

@@ -12,7 +12,8 @@
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
-import { ioredisClient, redis } from "@bq/redis";
+import { redis } from "@bq/redis";
+import { ioredisClient } from "../../../../transports/redis/clients/ioredis.ts";
 import { Redis } from "ioredis";
 import { createClient } from "redis";
 import { freshQueue, QueueFixture } from "../../../fixtures/queue_fixture.ts";

@@ -10,7 +10,8 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { Cluster, Command, Redis } from "ioredis";
-import { ioredisClient, type RedisClient } from "@bq/redis";
+import type { RedisClient } from "@bq/redis";
+import { ioredisClient } from "../../../../transports/redis/clients/ioredis.ts";
 import { resolveOptions } from "../../../../transports/redis/options.ts";
 import { ownClients } from "../../../../transports/redis/clients/own.ts";
 import { createMemoryReleasingCall, hideCommand } from "../../../../transports/redis/internals.ts";

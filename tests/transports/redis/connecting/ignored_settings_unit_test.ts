@@ -19,7 +19,7 @@ const sentinel = { sentinels: [{ host: "s" }], name: "main" };
 const IGNORED_SETTINGS: readonly { what: string; options: object; warning: RegExp }[] = [
   {
     what: "a host and port that the default URL overrides",
-    options: { connection: { host: "secret", port: 1, password: "secret" } },
+    options: { clientOptions: { host: "secret", port: 1, password: "secret" } },
     warning: /'host', 'port' in .*default URL/,
   },
   {
@@ -28,13 +28,13 @@ const IGNORED_SETTINGS: readonly { what: string; options: object; warning: RegEx
     warning: /'db'.*default URL/,
   },
   {
-    what: "a URL in `connection`",
-    options: { connection: { url: "redis://:secret@h" } },
+    what: "a URL in `clientOptions`",
+    options: { clientOptions: { url: "redis://:secret@h" } },
     warning: /setting 'url'/,
   },
   {
-    what: "a client in `connection`",
-    options: { connection: client },
+    what: "a client in `clientOptions`",
+    options: { clientOptions: client },
     warning: /pass it as 'client'/,
   },
   {
@@ -124,11 +124,11 @@ const HARMLESS_SETTINGS: readonly { what: string; options: object }[] = [
   { what: "Sentinel settings", options: { clientOptions: sentinel } },
   {
     what: "settings that repeat the default URL",
-    options: { connection: { host: "localhost", port: "6379", db: 0, password: "p" } },
+    options: { clientOptions: { host: "localhost", port: "6379", db: 0, password: "p" } },
   },
   {
     what: "settings that are empty or off",
-    options: { connection: { host: "", db: null, ssl: false, tls: false, socket: {} } },
+    options: { clientOptions: { host: "", db: null, ssl: false, tls: false, socket: {} } },
   },
   {
     what: "settings that repeat or add to the URL",

@@ -14,9 +14,12 @@
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import type { Delivery } from "@bq/core/transport";
-import { reemit } from "@bq/core/codec";
-import { recorder, settleOne } from "@bq/core/testing";
-import { delayedScore, redis, zsetKeys } from "@bq/redis";
+import { reemit } from "../../../../core/splice.ts";
+import { recorder } from "@bq/core/testing";
+import { settleOne } from "../../../../features/testing/settle_one.ts";
+import { redis } from "@bq/redis";
+import { delayedScore } from "../../../../transports/redis/layouts/layout.ts";
+import { zsetKeys } from "../../../../transports/redis/layouts/zset.ts";
 import { bytes, latin, latinText } from "../../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../../fixtures/brokers/mod.ts";
 import {

@@ -7,8 +7,8 @@
 --   '+'sha1(value)  A value that has been in a crash. The score is its count after the next crash.
 --   sha1(member)    A reservation that runs alone. The score is its count if this lease expires.
 --
--- Version 0.4.0 does not read the '+' marks. Any command here may be refused, and `crashes` is nil
--- if the user may not access the key. The queue then works without counting crashes.
+-- Any command here may be refused, and `crashes` is nil if the user may not access the key. The
+-- queue then works without counting crashes.
 -- needs: crashes
 
 local function score_of(mark)

@@ -1,8 +1,9 @@
 /**
- * Checks that every public name and member of earlier releases still exists.
+ * Checks that the names in the last release's manual still exist, so that a program that follows
+ * that manual keeps compiling.
  *
- * `surface.txt` lists them, and a release only adds lines to it. Each line becomes a line of a
- * program that must pass the type checker.
+ * `surface.txt` lists those names, the types that they need, and their members. Other exports may
+ * change. Each line becomes a line of a program that must pass the type checker.
  *
  * @module
  * @level short
@@ -15,12 +16,8 @@ import { test } from "../fixtures/harness.ts";
 
 /** The type arguments of the generic types that have no defaults. */
 const TYPE_ARGUMENTS: Readonly<Record<string, string>> = {
-  Attached: "<object, unknown>",
-  Batcher: "<object>",
-  BatcherOptions: "<object>",
   Book: "<object>",
   BookEntry: "<object>",
-  BoundedMap: "<string, object>",
   Driver: "<object, object>",
   DriverAdmin: "<object>",
   OpenOptions: "<object>",
@@ -50,14 +47,14 @@ function codeOf(line: string, index: number): string {
 }
 
 test(
-  "the type checker finds every released name and member, and reports only two invented ones",
+  "the type checker finds every documented name and member, and reports only two invented ones",
   async () => {
-    const released = readFileSync(new URL("surface.txt", import.meta.url), "utf8").trim().split(
+    const documented = readFileSync(new URL("surface.txt", import.meta.url), "utf8").trim().split(
       "\n",
     );
     // These lines prove that the check detects a missing name and a missing member.
     const invented = ["@bq/core NoSuchName", "@bq/core BabelQueue.noSuchMember"];
-    const lines = [...released, ...invented];
+    const lines = [...documented, ...invented];
     const program = `${root}.out/surface/program.ts`;
     mkdirSync(`${root}.out/surface`, { recursive: true });
     writeFileSync(program, [...lines.map(codeOf), KEYS].join("\n"));

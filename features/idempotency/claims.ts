@@ -55,7 +55,7 @@ type HeldClaims = WeakMap<object, readonly Claim[]>;
 /**
  * Returns the claims that are held in this process. All copies of the library share the map, or
  * the `withTransaction` of one copy would wait forever for the claim of another's `idempotent`.
- * If you change `Claim` in a way that an older copy cannot use, raise the version in the key.
+ * If you change `Claim`, raise the version in the key, so that no copy misreads another's claims.
  */
 function getHeldClaims(): HeldClaims {
   const globals = globalThis as Record<symbol, HeldClaims | undefined>;

@@ -1,5 +1,5 @@
 /**
- * Tests how envelopes are created, validated and rewritten (`codec.ts`, `reading.ts`, `identity.ts`
+ * Tests how envelopes are created, validated and rewritten (`codec.ts`, `reading.ts`
  * and `splice.ts` in `core/`), using the contract's test vectors.
  *
  * A _poison_ body is not a valid envelope, and `poisonText` returns its dead letter. A _retry copy_

@@ -1,5 +1,5 @@
 /**
- * Tests the contract's examples of poison messages: which bodies are poison (`core/identity.ts`),
+ * Tests the contract's examples of poison messages: which bodies are poison (`core/reading.ts`),
  * what their dead letters contain (`core/poison.ts`), and how each broker settles them
  * (`runtime/delivery/decide.ts`).
  *

@@ -467,20 +467,6 @@ for (const { title, config, plan, expectedEffects } of BYPASS_CASES) {
   });
 }
 
-test("dlq drop refuses a filter that selected different messages in 0.3.0, and drops nothing", async () => {
-  const shop = await new Shop().fail({ fault: "the partner answered 503" }, {
-    fault: "no address",
-  });
-  // In 0.3.0, the first message's cause had <n> in place of 503, so this filter excluded it.
-  const where = '--where=-cause="the\\u0020partner\\u0020answered\\u0020<n>"';
-  const { stderr } = assertExitCode(
-    await shop.bq(`dlq drop orders.dlq ${where} --yes`),
-    EXIT_USAGE,
-  );
-  assert.match(stderr, /now has "the partner answered 503".*'fingerprint'/);
-  assert.equal((await shop.bodies("orders.dlq")).length, 2);
-});
-
 test("publish uses the queue of a configured definition, unless the command names one", async () => {
   const shop = new Shop({
     definitions: [defineMessage(ORDER, z.object({ shop: z.int() }), { queue: "crm" })],

@@ -4,17 +4,13 @@
  *
  * - It warns when a term may fail only because the field is encrypted.
  * - It warns of _slips_: valid terms that probably do not mean what was intended (`slips.ts`).
- * - It throws if a filter saved with release 0.3.0 would now treat a message differently, because a
- *   term stopped matching it. In 0.3.0, `cause`, `reason` and `error` could have other values.
  *
  * @module
  */
 
 import { refuseOption } from "../../../internal/util/option_checks.ts";
 import type { ParsedMessage } from "../model/message.ts";
-import { causesIn } from "../model/frames.ts";
-import { FilterError } from "./error.ts";
-import { type FilterField, type FilterTerm, quoteIfNeeded, type Where } from "./fields.ts";
+import type { FilterTerm, Where } from "./fields.ts";
 import { parseFilter } from "./parse.ts";
 import { createSlipWatcher } from "./slips.ts";
 import { compileTerm, readFieldValues, valuesAtPath } from "./term.ts";
@@ -31,7 +27,6 @@ export interface Selection {
   readonly warnings: ReadonlySet<string>;
   /** Returns true once a message has matched. */
   hasMatched(): boolean;
-  /** @throws {FilterError} if the result changes because a term matched only in release 0.3.0. */
   matches(message: ParsedMessage): boolean;
 }
 
@@ -42,9 +37,6 @@ export interface Selection {
 const ENCRYPTED_TEXT_WARNING =
   "Some fields look encrypted, and a filter sees only their ciphertext. Use an unencrypted field.";
 
-/** The fields that, for some messages, had a different value in release 0.3.0. */
-type ChangedField = Parameters<ParsedMessage["former"]>[0];
-
 /**
  * Compiles a filter.
  *
@@ -53,13 +45,11 @@ type ChangedField = Parameters<ParsedMessage["former"]>[0];
  * @throws {FilterError} if the filter's text is invalid.
  */
 export function compileFilter(where: Where | undefined, nowMs: number): Selection {
-  const { text, terms } = typeof where === "object" && where
+  const { terms } = typeof where === "object" && where
     ? where
     : parseFilter(where === undefined ? "" : where);
   if (!Array.isArray(terms)) refuseOption("where", where, "a string or the result of parseFilter");
   const conditions = terms.map((term: FilterTerm) => compileTerm(term, nowMs));
-  // Release 0.3.0 had no `fingerprint` field, so a filter that uses it was not written for 0.3.0.
-  const mayBeLegacyFilter = !terms.some(({ field }) => field === "fingerprint");
   const warnings = new Set<string>();
   const checkForSlips = createSlipWatcher(conditions, warnings, nowMs);
   let hasMatched = false;
@@ -70,11 +60,8 @@ export function compileFilter(where: Where | undefined, nowMs: number): Selectio
     max: terms.some(selectsSingleRef) ? 1 : Infinity,
     matches(message): boolean {
       checkForSlips(message);
-      // Also compute the result as if each term still matched what it matched in release 0.3.0.
-      let [matchesNow, matchesWithLegacyValues] = [true, true];
-      let changedField: ChangedField | undefined;
       for (const condition of conditions) {
-        const { term, test: testValue } = condition;
+        const { term } = condition;
         const { field, negated } = term;
         const fieldValues = readFieldValues(term, message, nowMs);
         const termMatches = condition.matchesIgnoringNegation(message, fieldValues);
@@ -91,20 +78,11 @@ export function compileFilter(where: Where | undefined, nowMs: number): Selectio
         if (mayMissWord && message.text.split('"').some((text) => mayBeCiphertextOf(text, term))) {
           warnings.add(ENCRYPTED_TEXT_WARNING);
         }
-        const matchesOnlyLegacyValue = !termMatches && mayBeLegacyFilter && isChangedField(field) &&
-          testValue(message.former(field)) &&
-          !fieldValues.some(testValue);
-        if (matchesOnlyLegacyValue) changedField = field;
-        matchesNow &&= termMatches !== negated;
-        matchesWithLegacyValues &&= (termMatches || matchesOnlyLegacyValue) !== negated;
-        if (!matchesNow && !matchesWithLegacyValues) return false;
+        if (termMatches === negated) return false;
       }
-      if (matchesNow !== matchesWithLegacyValues) {
-        throw changedMeaningError(text ?? "", changedField!, message);
-      }
-      hasMatched ||= matchesNow;
-      if (matchesNow) warnings.delete(ENCRYPTED_TEXT_WARNING);
-      return matchesNow;
+      hasMatched = true;
+      warnings.delete(ENCRYPTED_TEXT_WARNING);
+      return true;
     },
   };
 }
@@ -141,39 +119,6 @@ function looksEncrypted(value: unknown): boolean {
   // About 40 % of random Base64 is upper case. A path has few capitals, and hex has a single case.
   return /^(?=.*[a-z])[A-Za-z0-9+/]+={0,2}$/.test(base64) &&
     base64.replace(/[^A-Z]/g, "").length > base64.length / 6;
-}
-
-function isChangedField(field: FilterField): field is ChangedField {
-  return field === "cause" || field === "reason" || field === "error";
-}
-
-/**
- * Creates the error for a term that matched `message` in release 0.3.0 but no longer does. If such
- * a term is negated, a drop would now remove a message that the filter used to exclude.
- */
-function changedMeaningError(
-  text: string,
-  field: ChangedField,
-  message: ParsedMessage,
-): FilterError {
-  const [oldValue, newValue] = [
-    quoteIfNeeded(message.former(field)),
-    quoteIfNeeded(message[field]),
-  ];
-  const position = Math.max(0, text.search(new RegExp(`\\b${field}[:=~!]`, "i")));
-  const oldOnlyAdvice = field === "cause"
-    ? "write 'fingerprint' instead of 'cause'"
-    : `write -${field}:*`;
-  const explanation =
-    `the field '${field}' has changed since version 0.3.0, so the filter would select different ` +
-    `messages than before. One message had the value ${oldValue}, and now has ${newValue}. To ` +
-    `match both values, write ${field}:${oldValue},${newValue} or a pattern with *; to match ` +
-    `only the old value, ${oldOnlyAdvice}`;
-  const hasCauses = field === "cause" && causesIn(message.error).length > 0;
-  const hint = hasCauses
-    ? `. This field omits the error's "Caused by" lines; to search them, write error~ instead`
-    : "";
-  return new FilterError(text, position, field.length, explanation + hint);
 }
 
 function selectsSingleRef({ field, negated, operator, values }: FilterTerm): boolean {

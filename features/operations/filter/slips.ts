@@ -1,7 +1,7 @@
 /**
  * Warns of _slips_: valid filter terms that probably do not select what their author meant.
  *
- * A saved filter must never select more than it used to, so such a term keeps its literal meaning.
+ * A guess at the intent could make a drop select more, so such a term keeps its literal meaning.
  * The warning appears only when a message shows the difference, and suggests the form that works.
  * To _spare_ a message is to exclude it with a negated term, for example from a drop.
  *

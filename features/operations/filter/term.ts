@@ -7,7 +7,6 @@
 
 import { isObject, ownProperty } from "../../../core/fold.ts";
 import { refuseOption } from "../../../internal/util/option_checks.ts";
-import { foldedFormsOf } from "../model/fold_error.ts";
 import { messageIn, withoutFrames } from "../model/frames.ts";
 import type { ParsedMessage } from "../model/message.ts";
 import { durationOf, type FilterTerm, momentOf, parseJsonNumber } from "./fields.ts";
@@ -108,7 +107,7 @@ export function readFieldValues(
       return [message.stored.dueAtMs];
     case "cause":
     case "fingerprint":
-      return foldedFormsOf(message.error);
+      return [message.cause];
     case "trace":
       return [message.traceId];
     case "exception":

@@ -46,33 +46,15 @@ const QUERY_PARAMS_START = /\nparams: /;
  * lines. Status codes are kept. Stack frames and query parameters are removed.
  */
 export function foldError(error: string): string {
-  return foldErrorWithParams(error.slice(0, MAX_INPUT_LENGTH).split(QUERY_PARAMS_START, 1)[0]!);
+  const withoutParams = error.slice(0, MAX_INPUT_LENGTH).split(QUERY_PARAMS_START, 1)[0]!;
+  return maskVariableParts(withoutParams.split(STACK_START, 1)[0]!);
 }
 
-/**
- * Returns the folded forms that a filter may match. A filter saved with release 0.10.0 includes a
- * query's parameters, so that form is accepted too.
- */
-export function foldedFormsOf(error: string): string[] {
-  return QUERY_PARAMS_START.test(error)
-    ? [foldError(error), foldErrorWithParams(error)]
-    : [foldError(error)];
-}
-
-function foldErrorWithParams(error: string): string {
-  return maskVariableParts(error.slice(0, MAX_INPUT_LENGTH).split(STACK_START, 1)[0]!, true);
-}
-
-/** Folds as release 0.3.0 did, which masked status codes and kept stack frames. */
-export function foldErrorLegacy(error: string): string {
-  return maskVariableParts(error.slice(0, MAX_INPUT_LENGTH), false);
-}
-
-function maskVariableParts(text: string, keepsStatusCodes: boolean): string {
+function maskVariableParts(text: string): string {
   if (text.includes("@")) text = text.replace(EMAIL, "<email>");
   if (text.includes("-")) text = text.replace(UUID, "<id>");
   // The pattern has one capturing group, so `split` puts the codes at the odd indexes.
-  const parts = (keepsStatusCodes ? text.split(STATUS_CODE) : [text]).map((part, index) =>
+  const parts = text.split(STATUS_CODE).map((part, index) =>
     index % 2 === 1 ? part : part.replace(WORD_WITH_DIGIT, maskWord)
   );
   text = parts.join("").replace(/\s{2,}|[^\S ]/g, " ").trim();

@@ -19,7 +19,7 @@ import { decodeUtf8Lossy, encodeUtf8 } from "../../../core/text.ts";
 import type { Peeked } from "../../../transports/kit/transport.ts";
 import { DUE_MEMBER } from "../../companion/timers/timer.ts";
 import { queueNameOf, resolveOriginQueue } from "../../redrive/home.ts";
-import { foldError, foldErrorLegacy } from "./fold_error.ts";
+import { foldError } from "./fold_error.ts";
 
 /** The `dead_letter` field of a dead letter. Missing values are empty strings. */
 export interface FoundDeadLetter {
@@ -180,17 +180,6 @@ export class ParsedMessage {
   /** The error with its ids and numbers masked, so that similar errors are equal. */
   get cause(): string {
     return foldError(this.error);
-  }
-
-  /**
-   * Returns a field's value as release 0.3.0 computed it. That release masked status codes in
-   * `cause`, and ignored the broker's own dead-letter record.
-   */
-  former(field: "reason" | "error" | "cause"): string {
-    const deadLetter = toDeadLetter(ownProperty(this.parsed, "dead_letter"));
-    if (field === "reason") return deadLetter?.reason ?? "";
-    const error = deadLetter?.error ?? this.stored.parked ?? this.problem ?? "";
-    return field === "error" ? error : foldErrorLegacy(error);
   }
 
   get keyText(): string | undefined {

@@ -124,9 +124,11 @@ for (const [where, { ids, suggestedIds }] of Object.entries(SLIPS)) {
   });
 }
 
-test("if a short stack trace makes 'cause' ambiguous, the filter throws and suggests 'error~'", () => {
+test("'cause' ignores the causes of a short stack trace too, and the warning suggests 'error:'", () => {
   const short = deadLetter("x", "query failed\n    Caused by: Error: deadlock");
-  assert.throws(() => compileFilter("-cause~deadlock", 0).matches(short), /write error~ instead/);
+  const filter = compileFilter("-cause~deadlock", 0);
+  assert.equal(filter.matches(short), true);
+  assert.match([...filter.warnings].join(), /"Caused by" lines.*write -error:/);
 });
 
 test("the pattern ** warns that a variable may have expanded to an empty string", () => {

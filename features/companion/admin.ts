@@ -175,13 +175,7 @@ class Admin implements CompanionAdmin {
     return this.#link.names.of(queue);
   }
 
-  async minutes(
-    queue: string,
-    lastMinutes: number = Infinity,
-    arrayFromMap?: unknown,
-  ): Promise<readonly MinuteCount[]> {
-    // `queues.map(admin.minutes, admin)` also passes an index and the array. Ignore that index.
-    if (Array.isArray(arrayFromMap)) lastMinutes = Infinity;
+  async minutes(queue: string, lastMinutes: number = Infinity): Promise<readonly MinuteCount[]> {
     const fullName = this.fullNameOf(queue);
     const sinceMs = this.#nowMs - Math.min(KEPT_MS, lastMinutes * 60_000);
     return await this.#link.calls.call(

@@ -5,6 +5,7 @@
  * @module
  */
 
+import { BabelQueueError } from "../../core/errors.ts";
 import { checkOptions, refuseOption, text } from "../../internal/util/option_checks.ts";
 import type { Companion } from "../../runtime/api/options.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
@@ -29,10 +30,19 @@ export interface CompanionOptions {
  * @param store Keeps the timers, the workers' status rows and the pauses.
  * @param options The name of this process.
  * @returns The value for the option `companion`.
- * @throws {BabelQueueError} `invalid_option`, with the option, its value and the limit.
+ * @throws {BabelQueueError} `invalid_option` for an invalid option, or a store without `swap` or
+ *   `find`.
  */
 export function defineCompanion(store: CompanionStore, options: CompanionOptions = {}): Companion {
   if (typeof store?.claim !== "function") refuseOption("store", store, "a CompanionStore");
+  for (const method of ["swap", "find"] as const) {
+    if (typeof store[method] === "function") continue;
+    throw new BabelQueueError(
+      "invalid_option",
+      `Cannot define the companion: its store has no ${method}() method. Implement it as ` +
+        "MemoryCompanionStore does",
+    );
+  }
   const { name = store.processName } = checkOptions(options, { name: text });
   let attachedClients = 0;
   const jobListeners: Link["jobListeners"] = new Map();

@@ -123,10 +123,10 @@ export async function waitingTick(link: Link, name: string): Promise<ListedTimer
   const { record } = await readRecord(link.shared, link.names, name) ?? {};
   if (!record || record.ended) throw cannotRun("there is no such schedule");
   const { queue, timer, nextAtMs } = record;
-  const storedTick = await link.shared.read(timer.queue, timer.id);
+  const storedTick = await link.shared.read(timer.id);
   if (storedTick) return toListedTimer({ ...storedTick, dueAtMs: nextAtMs ?? 0 }, queue);
-  // The store has no `find`, or the following tick has replaced this one. The ids of a schedule's
-  // ticks differ only in their trailing number, so search by prefix.
+  // The following tick has replaced this one. The ids of a schedule's ticks differ only in their
+  // trailing number, so search by prefix.
   const prefix = timer.id.replace(/\d+$/, "");
   for await (
     const [tick] of timerPages(link, queue, ({ record }) => record.id.startsWith(prefix))
@@ -213,20 +213,16 @@ export async function sendTimers(
     link.counts.forget();
   }
   if (failed) {
-    // Restore the due times and clear the claims, so that these timers can be cancelled again. If
-    // the store has no `swap`, they become due when the lease expires.
+    // Restore the due times and clear the claims, so that these timers can be cancelled again.
     const swaps = failed.map((record) => ({ expected: record, timers: [record] }));
-    await calls.call(
-      "store a timer",
-      async (store, signal) => await store.swap?.(swaps, signal, true),
-    );
+    await calls.call("store a timer", (store, signal) => store.swap(swaps, signal, true));
   }
   return outcomes.flatMap((outcome) => "error" in outcome ? [outcome.error] : []);
 }
 
 /**
  * Stores exported timers again, byte for byte. If the store already has a timer with the same id,
- * that timer is newer and is kept. A store without `swap` cannot check this, and overwrites it.
+ * that timer is newer and is kept.
  *
  * @returns For each timer, its id in the store, or undefined if an existing timer was kept.
  */
@@ -255,11 +251,7 @@ export async function restoreTimers(
     records.set(id, { id, version, queue: names.of(queue), dueAtMs, data });
   }
   const swaps = [...records.values()].map((record) => ({ expected: null, timers: [record] }));
-  const wasStored = await calls.call("store a timer", async (store, signal) => {
-    if (store.swap) return await store.swap(swaps, signal);
-    await store.put([...records.values()], signal);
-    return swaps.map(() => true);
-  });
+  const wasStored = await calls.call("store a timer", (store, signal) => store.swap(swaps, signal));
   counts.forget();
   const storedIds = new Set([...records.keys()].filter((_, index) => wasStored[index]));
   return ids.map((id) => storedIds.has(id) ? id : undefined);
@@ -273,8 +265,7 @@ export async function findBlockedTimers<T extends TimerIdentity>(
   link: Link,
   timers: readonly T[],
 ): Promise<T[]> {
-  const { calls, names } = link;
-  if (!calls.swaps) return [];
+  const { names } = link;
   const named = timers.filter(({ cancelable, messageId }) => cancelable && messageId !== "");
   const entries = await findEntries(link, named.map(({ messageId }) => names.timerOf(messageId)));
   return named.filter(({ queue }, index) => {
@@ -293,13 +284,12 @@ export async function findEntries(
   { calls }: Link,
   ids: readonly string[],
 ): Promise<(Omit<StoredTimer, "dueAtMs"> | undefined)[]> {
-  if (!calls.finds) return ids.map(() => undefined);
   const entries: (Omit<StoredTimer, "dueAtMs"> | undefined)[] = [];
   for (let start = 0; start < ids.length; start += MAX_IDS_PER_FIND) {
     const page = ids.slice(start, start + MAX_IDS_PER_FIND);
     const found = await calls.call(
       "read timers",
-      (store, signal) => store.find!(page, signal).catch(() => page.map(() => undefined)),
+      (store, signal) => store.find(page, signal).catch(() => page.map(() => undefined)),
     );
     entries.push(...found);
   }

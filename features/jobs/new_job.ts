@@ -132,7 +132,7 @@ export function shouldStart(
 /**
  * Chooses the error for a failed write of a timer. If only the answer was lost, the job may still
  * run. The HTTP store of edge functions reports that as `publish_uncertain`. Other stores keep the
- * code `connection`, because existing programs repeat their publish on it.
+ * code `connection`, on which a caller repeats its publish.
  */
 export function toPublishError(error: Error, { link }: Records): Error {
   return link.isAtEdge && isUncertain(error)

@@ -17,7 +17,6 @@
  */
 
 import type { Clock } from "../../core/clock.ts";
-import { BabelQueueError } from "../../core/errors.ts";
 import { sleep } from "../../internal/util/timeouts.ts";
 import { ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
@@ -79,22 +78,15 @@ export class Records {
   readonly #alignedSleepsByInterval: Map<number, Promise<unknown>> = new Map();
   #lastSweepAtMs = -Infinity;
 
-  /** @throws {BabelQueueError} `unsupported` if the store does not have `swap` or `find`. */
   constructor(link: Link) {
     this.link = link;
     const { calls, host: { clock }, names } = link;
-    if (!calls.swaps || !calls.finds) {
-      throw new BabelQueueError(
-        "unsupported",
-        `Cannot track jobs: the companion's store has no ${calls.swaps ? "find" : "swap"}() method`,
-      );
-    }
     this.clock = clock;
     this.#recordQueue = names.jobs;
     this.#readBatcher = new CallBatcher(calls, clock, { call: (ids) => this.#find(ids) });
     this.#swapBatcher = new CallBatcher(calls, clock, {
       call: (swaps, evenIfFull) =>
-        this.call("store jobs", (store, signal) => store.swap!(swaps, signal, evenIfFull)),
+        this.call("store jobs", (store, signal) => store.swap(swaps, signal, evenIfFull)),
       // Two swaps of the same record go into separate calls.
       isDistinct: true,
     });
@@ -125,7 +117,7 @@ export class Records {
 
   async #find(timerIds: readonly string[]): Promise<readonly (StoredEntry | undefined)[]> {
     const startedAtMs = this.clock.elapsed();
-    const entries = await this.call("read jobs", (store, signal) => store.find!(timerIds, signal));
+    const entries = await this.call("read jobs", (store, signal) => store.find(timerIds, signal));
     const tookMs = this.clock.elapsed() - startedAtMs;
     this.roundTripMs = Math.min(tookMs, 1.01 * this.roundTripMs || tookMs);
     return entries;

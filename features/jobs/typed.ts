@@ -1,18 +1,11 @@
 /**
  * The types that carry a job's result and progress from its definition to its handler and its id.
  *
- * `Jobs` has typed and untyped overloads, so the parameters of a user's test double get the types
- * of both. To let the double forward its arguments to the real method, `InputOf` and `HandlerOf`
- * fall back to the untyped overload's types. TypeScript uses that fallback only for a constrained
- * type, which is why the methods pass `Definition & object`.
- *
  * @module
  */
 
-// deno-lint-ignore-file no-explicit-any
-
 import type { MessageDefinition } from "../../runtime/api/message.ts";
-import type { JobContext, JobHandler, JobStatus } from "./types.ts";
+import type { JobContext, JobStatus } from "./types.ts";
 
 /**
  * A message definition that also declares the types of the job's result and progress. They are not
@@ -55,6 +48,7 @@ export interface Typed<Result = unknown, Progress = unknown> {
  *
  * @internal
  */
+// deno-lint-ignore no-explicit-any
 export type AnyDefinition<Output = unknown> = MessageDefinition<any, Output>;
 
 /**
@@ -83,7 +77,7 @@ export interface NoJob {
  * @internal
  */
 export type InputOf<Definition> = Definition extends MessageDefinition<infer Input, unknown> ? Input
-  : any;
+  : never;
 
 /**
  * The result type that a job id carries.
@@ -114,4 +108,4 @@ export type StatusOf<Id> = JobStatus<ResultOf<Id>, ProgressOf<Id>>;
 export type HandlerOf<Definition, Data> = Definition extends
   AnyDefinition & Partial<Typed<infer Result, infer Progress>>
   ? (data: Data, ctx: JobContext<Progress>) => Result | PromiseLike<Result>
-  : JobHandler<Data>;
+  : never;

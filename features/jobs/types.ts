@@ -50,11 +50,9 @@ export interface JobContext<Progress = unknown> extends HandlerContext {
    * that the next run does not skip the work that the abort interrupted.
    *
    * @returns A promise that never rejects. Awaiting it is optional, but a CPU-bound handler should,
-   *   so that the worker can store the progress and notice a cancel. The type is `any`, so that a
-   *   test double may return anything.
+   *   so that the worker can store the progress and notice a cancel.
    */
-  // deno-lint-ignore no-explicit-any
-  progress(value: Progress): any;
+  progress(value: Progress): Promise<void>;
   /**
    * The last progress of any earlier run of this job, so that the handler can resume. After a crash
    * it can be a quarter of a second old, so the steps after it must be safe to repeat.

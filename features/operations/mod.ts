@@ -28,7 +28,7 @@ export { diagnose } from "./status/diagnose.ts";
 export { mergePatch } from "./changing/edit_data.ts";
 export { FilterError } from "./filter/error.ts";
 export type { Filter, FilterField, FilterOperator, FilterTerm, Where } from "./filter/fields.ts";
-export { durationOf, instantOf, momentOf } from "./filter/fields.ts";
+export { durationOf, momentOf } from "./filter/fields.ts";
 export { parseFilter } from "./filter/parse.ts";
 export {
   findMessages,
@@ -64,7 +64,6 @@ export {
   type FoundTimer,
   hasCompanion,
   searchTimers,
-  statsWithTimers,
   type TimedQueueStats,
 } from "./reading/timers.ts";
 export {

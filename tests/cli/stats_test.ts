@@ -9,7 +9,7 @@
  */
 
 import { ConnectionError, memory } from "@bq/core";
-import { diagnose, statsWithTimers } from "@bq/core/operations";
+import { diagnose, statuses } from "@bq/core/operations";
 import type { QueueSize, SizeOptions } from "@bq/core/transport";
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
@@ -18,14 +18,14 @@ import { crewTest } from "./crew.ts";
 import { Shop } from "./shop.ts";
 
 crewTest(
-  "statsWithTimers() and diagnose() list empty queues with a worker or a pause",
+  "statuses() and diagnose() list empty queues with a worker or a pause",
   async (crew) => {
     await crew.worker("web-1", "invoices");
     assertExitCode(await crew.bq("pause mail -y"));
     const client = crew.client();
     // Redis has no key for an empty queue.
     client.transport.queues = async function* () {};
-    assert.deepEqual((await statsWithTimers(client)).map(({ queue }) => queue), [
+    assert.deepEqual((await statuses(client)).map(({ queue }) => queue), [
       "invoices",
       "mail",
     ]);

@@ -103,33 +103,27 @@ crewTest("a search shows a job's state, progress and error, but not its result",
   assert.match(visibleText(await mailOnly.get(`/trace?id=${failedId}`)), /Nothing found/);
 });
 
-const UNUSABLE_FINDS = [
-  { what: "is missing", find: undefined },
-  { what: "rejects", find: () => Promise.reject(new Error("NOPERM")) },
-];
-
-for (const { what, find } of UNUSABLE_FINDS) {
-  test(`if the store's find() ${what}, a search succeeds with no gap or warning`, async () => {
-    const store = Object.assign(new MemoryCompanionStore(), { find });
-    const warnings: unknown[] = [];
-    const bq = new BabelQueue(memory(), {
-      companion: defineCompanion(store as MemoryCompanionStore),
-      onEvent: (event) => {
-        if (event.type === "warning") warnings.push(event);
-      },
-    });
-    const id = await bq.publish(ORDER, {});
-    const page = await inspector(bq, { authorize: () => true })(
-      new Request(`http://localhost/trace?id=${id}`),
-    );
-    assert.match(await page.text(), new RegExp(ORDER));
-    const { messages, jobs, gaps } = await findMessages(bq, id).finally(() => bq.close());
-    assert.equal(messages.length, 1);
-    assert.equal(jobs, undefined);
-    assert.deepEqual(gaps, []);
-    assert.deepEqual(warnings, []);
+test("if the store's find() rejects, a search succeeds with no gap or warning", async () => {
+  const store = new MemoryCompanionStore();
+  store.find = () => Promise.reject(new Error("NOPERM"));
+  const warnings: unknown[] = [];
+  const bq = new BabelQueue(memory(), {
+    companion: defineCompanion(store),
+    onEvent: (event) => {
+      if (event.type === "warning") warnings.push(event);
+    },
   });
-}
+  const id = await bq.publish(ORDER, {});
+  const page = await inspector(bq, { authorize: () => true })(
+    new Request(`http://localhost/trace?id=${id}`),
+  );
+  assert.match(await page.text(), new RegExp(ORDER));
+  const { messages, jobs, gaps } = await findMessages(bq, id).finally(() => bq.close());
+  assert.equal(messages.length, 1);
+  assert.equal(jobs, undefined);
+  assert.deepEqual(gaps, []);
+  assert.deepEqual(warnings, []);
+});
 
 crewTest(
   "if trace finds nothing, it lists what it searched and what it could not",
@@ -158,20 +152,20 @@ test("without a companion, trace succeeds and reports the timers as not searched
 });
 
 crewTest(
-  "findMessages() reports gaps for handlers and trace ids that a worker omits",
+  "findMessages() reports a gap for the handlers that a worker omits",
   async (crew) => {
-    // The worker runs 30 handlers. Its report omits 29, and lists one without its trace id.
-    const running = [{ urn: ORDER, messageId: "m1", attempt: 1, sinceMs: 0 }];
+    // The worker runs 30 handlers. Its report omits 29.
+    const running = [{ urn: ORDER, messageId: "m1", traceId: "t1", attempt: 1, sinceMs: 0 }];
     const queue = { queue: "orders", fullName: "memory:orders", state: "working" };
     const queues = [{ ...queue, concurrency: 30, runningCount: 30, running }];
-    const row = JSON.stringify({ v: 1, id: "1", name: "old", scope: "memory:", queues });
+    const row = JSON.stringify({ v: 1, id: "1", name: "busy", scope: "memory:", queues });
     const nowMs = Date.now();
     await crew.store.report({ id: "1", row, nowMs, untilMs: nowMs + 600_000, counts: [] });
     const result = await findMessages(crew.client(), "m1");
-    assert.deepEqual(result.running.map(({ worker }) => worker), ["old"]);
+    assert.deepEqual(result.running.map(({ worker }) => worker), ["busy"]);
     assert.match(
       result.gaps.map(({ text }) => text).join(),
-      /^29 .* not reported.*,1 .* does not report trace ids/,
+      /^29 of them are not reported, because a worker lists only its oldest handlers$/,
     );
   },
 );

@@ -135,7 +135,7 @@ export class Line {
         (store, signal) =>
           cancelableIds.size === 0
             ? store.put(entries, signal)
-            : store.swap!(entries.map((entry) => ({ expected: null, timers: [entry] })), signal),
+            : store.swap(entries.map((entry) => ({ expected: null, timers: [entry] })), signal),
       );
     } catch (error) {
       if (isUncertain(asError(error))) return { entries, isUncertain: true };
@@ -163,7 +163,7 @@ export class Line {
     const { calls } = this.#parts;
     const timersInStore = await calls.call(
       "read a fair queue",
-      async (store, signal) => await store.find?.(entries.map(({ id }) => id), signal) ?? [],
+      (store, signal) => store.find(entries.map(({ id }) => id), signal),
     );
     const isInStore = ({ version }: StoredTimer, index: number): boolean =>
       timersInStore[index]?.version === version;
@@ -260,18 +260,12 @@ export class Line {
   ): Promise<void> {
     if (placements.length === 0) return;
     const { calls, writer } = this.#parts;
-    const entries = placements.map(([entry]) => entry);
-    const lastRound = placements.at(-1)![1];
     // Unlike `postpone`, `swap` rewrites the data, but it clears the claim, so `cancel` works.
     const swaps = placements.map(([expected, dueAtMs]) => {
       const version = withNewVersion ? writer.nextId() : expected.version;
       return { expected, timers: [{ ...expected, version, dueAtMs }] };
     });
-    await calls.call<unknown>(
-      "postpone timers",
-      (store, signal) =>
-        store.swap?.(swaps, signal, true) ?? store.postpone(entries, lastRound, signal),
-    );
+    await calls.call("postpone timers", (store, signal) => store.swap(swaps, signal, true));
     this.hasWaiting = true;
     this.isActive = true;
   }
@@ -309,10 +303,7 @@ export class Line {
     const dueNow = { queue: names.of(this.queue), dueAtMs: Math.floor(host.clock.now()) };
     const timers = entries.map((entry) => ({ ...entry, ...dueNow }));
     const swaps = entries.map((expected, index) => ({ expected, timers: [timers[index]!] }));
-    await calls.call<unknown>(
-      "store a timer",
-      (store, signal) => store.swap?.(swaps, signal, true) ?? store.put(timers, signal, true),
-    );
+    await calls.call("store a timer", (store, signal) => store.swap(swaps, signal, true));
     releaser.stored(timers[0]!);
   }
 
@@ -324,13 +315,13 @@ export class Line {
     { delivery, key, hasHadTurn: isDue, isIdTaken }: IncomingMessage,
     keptIds: Set<string>,
   ): StoredTimer {
-    const { calls, host: { clock, transport }, names, writer } = this.#parts;
+    const { host: { clock, transport }, names, writer } = this.#parts;
     const message = copyOfDelivery(delivery, this.queue, transport.forCompanion);
     const timer = writer.timerOf(this.queue, message, clock.now(), { isCopy: true });
     // Only a cancelable message has an id that differs from its version. It cannot keep that id if
     // a topic or address feeds several queues, because a cancel would reach only one queue's copy.
     const keepsId = timer.id !== timer.version && !isIdTaken && !keptIds.has(timer.id) &&
-      calls.swaps && names.servedBy(this.queue).length === 1;
+      names.servedBy(this.queue).length === 1;
     if (keepsId) keptIds.add(timer.id);
     return {
       ...timer,

@@ -211,7 +211,7 @@ export class OverlapGuard {
   ): Promise<boolean> {
     const queue = this.#names.runs;
     while (true) {
-      const stored = await this.#calls.read(queue, id).catch(throwAsOutage);
+      const stored = await this.#calls.read(id).catch(throwAsOutage);
       const record = stored &&
         orUndefined(() => JSON.parse(new TextDecoder().decode(stored.data)) as LastRun);
       const next = edit(record?.v === 1 ? record : NEVER_RAN, Math.floor(this.#host.clock.now()));

@@ -13,7 +13,6 @@
  * @module
  */
 
-import { BabelQueueError } from "../../../core/errors.ts";
 import { codeOf, messageOf } from "../../../core/thrown.ts";
 import { refuseOption } from "../../../internal/util/option_checks.ts";
 import { isScheduleName } from "../../../internal/util/tick_meta.ts";
@@ -59,7 +58,7 @@ export class Scheduler {
   /** Resolves once the next tick is stored. On failure, the previous declaration stays active. */
   async schedule(schedule: DeclaredSchedule, client: ClientInternals): Promise<void> {
     const { name, rule } = schedule;
-    this.#checkNameAndStore(name);
+    this.#checkName(name);
     const declaration = new Declaration(this.#parts, schedule, client);
     for (const option of ignoredOptionsOf(rule)) {
       const message = `the Cron option '${option}' has no effect on the schedule '${name}'; ` +
@@ -77,7 +76,7 @@ export class Scheduler {
 
   /** Ends a schedule in every instance. Returns false if there was no such schedule. */
   async unschedule(name: string): Promise<boolean> {
-    this.#checkNameAndStore(name);
+    this.#checkName(name);
     return await this.#serialize(name, () => this.#endSchedule(name));
   }
 
@@ -119,11 +118,8 @@ export class Scheduler {
     for (const name of this.#declarations.keys()) this.#stopReviews(name);
   }
 
-  #checkNameAndStore(name: string): void {
+  #checkName(name: string): void {
     if (!isScheduleName(name)) refuseOption("name", name, "1 to 100 printable characters");
-    if (this.#parts.calls.swaps) return;
-    const text = `Cannot manage the schedule '${name}': the companion's store has no swap() method`;
-    throw new BabelQueueError("unsupported", text);
   }
 
   #stopReviews(name: string): void {

@@ -180,21 +180,18 @@ export interface CompanionStore {
   put(timers: readonly StoredTimer[], signal: AbortSignal, evenIfFull?: boolean): Promise<void>;
   /**
    * Applies each swap atomically, and returns for each whether it was applied. No id appears in two
-   * swaps of one call. Schedules and jobs require this method.
+   * swaps of one call.
    *
    * @param evenIfFull As for `put`.
    * @throws {PublishUncertainError} as `put` does.
    */
-  swap?(
+  swap(
     swaps: readonly TimerSwap[],
     signal: AbortSignal,
     evenIfFull?: boolean,
   ): Promise<readonly boolean[]>;
-  /**
-   * Looks up 1 to 500 ids, and returns the timer or undefined for each. Together with `swap`, it
-   * lets the retry of a cancelable message keep that message's id. Jobs require this method.
-   */
-  find?(
+  /** Looks up 1 to 500 ids, and returns the timer or undefined for each. */
+  find(
     ids: readonly string[],
     signal: AbortSignal,
   ): Promise<readonly (Omit<StoredTimer, "dueAtMs"> | undefined)[]>;

@@ -56,16 +56,6 @@ export class StoreCalls {
     return [...this.#failures.values()].at(-1)?.error;
   }
 
-  /** True if the store supports compare-and-swap. A custom store for release 0.4.0 does not. */
-  get swaps(): boolean {
-    return this.#store.swap !== undefined;
-  }
-
-  /** True if the store can look timers (delayed messages) up by id. */
-  get finds(): boolean {
-    return this.#store.find !== undefined;
-  }
-
   /**
    * Identifies the server that a call made now would reach, so that callers can share calls. It is
    * undefined if unknown, and on workerd, where a shared call dies with the request that made it.

@@ -103,7 +103,7 @@ export function releaseTimeChanges(
   return [...new Set(keys)].flatMap((key) => [{ key, by: null }, { key, by: nowMs }]);
 }
 
-/** Wraps a record in a timer. `ScheduleCalls.read` relies on the line feed that ends the id. */
+/** Wraps a record in a timer. The line feed that ends the id is part of the stored format. */
 export function encodeRecord(names: Names, record: ScheduleRecord, version: string): StoredTimer {
   const queue = names.schedules;
   const data = new TextEncoder().encode(JSON.stringify(record));
@@ -116,7 +116,7 @@ export async function readRecord(
   { schedules }: Names,
   name: string,
 ): Promise<StoredRecord | undefined> {
-  const timer = await calls.read(schedules, `${schedules} ${name}\n`);
+  const timer = await calls.read(`${schedules} ${name}\n`);
   return timer && decodeRecord(timer)[0];
 }
 

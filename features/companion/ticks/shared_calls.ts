@@ -16,7 +16,7 @@ export type FoundTimer = Omit<StoredTimer, "dueAtMs">;
 
 /** One client's batched calls. They run outside any trace, as a call may serve many schedules. */
 export class ScheduleCalls {
-  readonly #recordReads: CallBatcher<{ id: string; queue: string }, FoundTimer | undefined>;
+  readonly #recordReads: CallBatcher<string, FoundTimer | undefined>;
   readonly #swaps: CallBatcher<TimerSwap, boolean>;
   readonly #counterReads: CallBatcher<string, number>;
 
@@ -29,23 +29,11 @@ export class ScheduleCalls {
         call: (requests, evenIfFull) => within(ROOT_CONTEXT, () => sendBatch(requests, evenIfFull)),
         isDistinct: true,
       });
-    this.#recordReads = createBatcher((requests) =>
-      calls.call(
-        "read schedules",
-        (store, signal) =>
-          store.find?.(requests.map(({ id }) => id), signal) ??
-            Promise.all(requests.map(async ({ id, queue }) => {
-              // Without `find`, use `list`. The id ends in a line feed, so the record is the first
-              // to sort after the same id without that line feed.
-              const after = { dueAtMs: 0, id: id.slice(0, -1) };
-              return (await store.list(queue, { max: 1, after }, signal)).find((timer) =>
-                timer.id === id
-              );
-            })),
-      )
+    this.#recordReads = createBatcher((ids) =>
+      calls.call("read schedules", (store, signal) => store.find(ids, signal))
     );
     this.#swaps = createBatcher((swaps, evenIfFull) =>
-      calls.call("store a schedule", (store, signal) => store.swap!(swaps, signal, evenIfFull))
+      calls.call("store a schedule", (store, signal) => store.swap(swaps, signal, evenIfFull))
     );
     this.#counterReads = createBatcher((keys) =>
       calls.call(
@@ -55,9 +43,9 @@ export class ScheduleCalls {
     );
   }
 
-  /** Reads the record with this id, which must end in a line feed. */
-  read(queue: string, id: string): Promise<FoundTimer | undefined> {
-    return this.#recordReads.submit({ id, queue }, { id });
+  /** Reads the timer with this id. */
+  read(id: string): Promise<FoundTimer | undefined> {
+    return this.#recordReads.submit(id, { id });
   }
 
   /** Compares and swaps, and returns true if the swap was applied. See `CompanionStore.swap`. */

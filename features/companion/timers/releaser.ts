@@ -269,7 +269,7 @@ export class Releaser {
       // Neither a claim nor a failed publish moves a due timer this far.
       if (nextDueAtMs > nowMs + MAX_POSTPONED_MS) return true;
       // The next timer may be another one, which is simply not due yet.
-      return store.find !== undefined && (await store.find([id], signal))[0]?.version !== version;
+      return (await store.find([id], signal))[0]?.version !== version;
     }).catch(() => false);
     if (isObsolete) this.refusals.delete(fullName);
   }
@@ -451,13 +451,11 @@ export class Releaser {
       return this.beforePark?.({ queue: timer.queue, id: "", body: timer.message.body }, "", error);
     }));
     const timers = [...errorsByTimer.keys()].map((timer) => ({ ...timer, dueAtMs: PARKED_AT_MS }));
-    // Prefer `swap` to `postpone`: it also clears the claim, so that the timer can be cancelled.
+    // Unlike `postpone`, `swap` clears the claim, so that the timer can be cancelled.
     const swaps = timers.map((timer) => ({ expected: timer, timers: [timer] }));
-    await this.#calls.call<unknown>(
-      "park timers",
-      (store, signal) =>
-        store.swap?.(swaps, signal, true) ?? store.postpone(timers, PARKED_AT_MS, signal),
-    ).catch(() => {});
+    await this.#calls.call("park timers", (store, signal) => store.swap(swaps, signal, true)).catch(
+      () => {},
+    );
     const [cause] = errorsByTimer.values();
     this.#warn(
       `a due timer for '${queue}' cannot be published and was parked (see 'bq timers list')`,

@@ -71,7 +71,7 @@ export async function putNew(writes: readonly VersionWrite[], call: VersionCall)
   const { store, nowMs, signal, evenIfFull } = call;
   // The last write to an id wins. Only a cancelable message has an id that is not its `version`.
   const timers = [...new Map(writes.map(({ timer }) => [timer.id, timer])).values()];
-  const cancelableTimers = store.find ? timers.filter(({ id, version }) => id !== version) : [];
+  const cancelableTimers = timers.filter(({ id, version }) => id !== version);
   if (cancelableTimers.length === 0) return await store.put(timers, signal, evenIfFull);
   // The write may overwrite a waiting retry, which must be reported. So start a read first, but do
   // not await it, so that both take one round trip. It fails if the publisher has no read access.
@@ -110,13 +110,6 @@ export async function putFromHandlers(
   call: VersionCall,
 ): Promise<void> {
   const { store, nowMs, signal, evenIfFull } = call;
-  // Without compare-and-swap, a retry could overwrite a newer version, so each gets its own id.
-  if (!store.swap || !store.find) {
-    return await putNew(
-      writes.map((write) => write.parent ? write : { timer: withOwnId(write.timer) }),
-      call,
-    );
-  }
   const unsent = new Map(writes.map((write) => [write, decodeTimer(write.timer.data)]));
   while (unsent.size > 0) {
     signal.throwIfAborted();
@@ -222,7 +215,7 @@ async function readHolders(
   const reads = Array.from(
     { length: Math.ceil(ids.length / MAX_IDS_PER_FIND) },
     (_, page) =>
-      store.find!(ids.slice(page * MAX_IDS_PER_FIND, (page + 1) * MAX_IDS_PER_FIND), signal),
+      store.find(ids.slice(page * MAX_IDS_PER_FIND, (page + 1) * MAX_IDS_PER_FIND), signal),
   );
   const holders = (await Promise.all(reads)).flat().map((stored) =>
     stored && { ...stored, held: orUndefined(() => decodeTimer(stored.data)) }

@@ -6,7 +6,7 @@
  * - The _shared_ counter is raised at each redelivery, so it counts crashes that any message in the
  *   worker may have caused.
  * - The _solo_ counter is raised when the message runs alone. It is 1 for a suspect, plus its
- *   crashes while alone. Release 0.4.0 reads only this counter.
+ *   crashes while alone.
  *
  * A requeue undoes both increments, so only a worker that dies leaves them raised. A first delivery
  * costs no store call.

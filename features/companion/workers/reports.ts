@@ -7,7 +7,9 @@
 
 import { orUndefined } from "../../../core/thrown.ts";
 import type { TimerSource } from "../timers/waiting_timers.ts";
-import { ROW_LIFE_MS, SILENT_MS, type WorkerRow } from "./worker_row.ts";
+import { type RecentWork, ROW_LIFE_MS, SILENT_MS, type WorkerRow } from "./worker_row.ts";
+
+const NO_RECENT_WORK: RecentWork = { failures: [], longestMs: [], hung: 0, urns: [] };
 
 /** The result of one read. Each list is sorted by the workers' names. */
 export interface Reports {
@@ -48,5 +50,15 @@ export async function readWorkerRows(
   );
   return rows.flatMap((row) => orUndefined(() => JSON.parse(row) as WorkerRow) ?? [])
     .filter(({ v, scope }) => v === 1 && scope === names.scope)
+    .map(withRecentWork)
     .sort((a, b) => a.name.localeCompare(b.name) || a.sinceMs - b.sinceMs);
+}
+
+/** Fills in `recent` and its `urns`, which are missing in rows that were stored before 0.7.0. */
+function withRecentWork(row: WorkerRow): WorkerRow {
+  const queues = row.queues.map((queue) => ({
+    ...queue,
+    recent: { ...NO_RECENT_WORK, ...queue.recent },
+  }));
+  return { ...row, queues };
 }

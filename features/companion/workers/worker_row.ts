@@ -109,8 +109,8 @@ export interface RecentWork {
    * @internal
    */
   readonly isLimited?: true;
-  /** At most 20 URNs: the latest failure first, then the busiest. Older releases omit it. */
-  readonly urns?: readonly UrnWork[];
+  /** At most 20 URNs: the latest failure first, then the busiest. */
+  readonly urns: readonly UrnWork[];
   /** The URNs that the worker has recently requeued because they have no handler, if any. */
   readonly released?: readonly ReleasedUrn[];
   /**
@@ -127,8 +127,8 @@ export interface RunningMessage {
   readonly urn: string;
   /** The message's `meta.id`. */
   readonly messageId: string;
-  /** The message's `trace_id`. Older releases omit it. */
-  readonly traceId?: string;
+  /** The message's `trace_id`. */
+  readonly traceId: string;
   /** The number of this delivery, starting at 1. */
   readonly attempt: number;
   /** When the handler started, in Unix milliseconds. */
@@ -143,7 +143,7 @@ export interface WorkerQueue extends Pick<QueueHealth, "queue" | "state" | "paus
   readonly fullName: string;
   /** The consumer group or subscription, with its topic. Absent if the broker has neither. */
   readonly group?: string;
-  /** When the pause after a 429 response ends, in Unix milliseconds. Older releases omit it. */
+  /** When the pause after a 429 response ends, in Unix milliseconds. Absent without that pause. */
   readonly pausedUntilMs?: number;
   /** The number of handler slots. */
   readonly concurrency: number;
@@ -155,8 +155,8 @@ export interface WorkerQueue extends Pick<QueueHealth, "queue" | "state" | "paus
   readonly handled: number;
   /** The number of attempts whose handler has thrown since the worker started. */
   readonly failed: number;
-  /** Statistics on recent attempts. Older releases omit it. */
-  readonly recent?: RecentWork;
+  /** Statistics on recent attempts. */
+  readonly recent: RecentWork;
 }
 
 /** The status report of one consuming client. */

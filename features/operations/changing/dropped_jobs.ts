@@ -42,8 +42,6 @@ export async function planJobFailures(
   if (!hasCompanion(bq)) return {};
   const link = await linkOf(bq);
   const { calls, names } = link;
-  // Job records need a store that implements `swap` and `find`.
-  if (!calls.swaps || !calls.finds) return {};
   // Credentials created only for drops may not be allowed to list records. Catch the error inside
   // the call, so that it does not count as an outage. `tryOptionalQuery` returns undefined on other failures.
   const firstRecords = await tryOptionalQuery(bq, signal, () =>

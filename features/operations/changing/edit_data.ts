@@ -34,6 +34,7 @@ interface Entry {
  * @param data The payload, which is not modified.
  * @param patch The fields to set or remove.
  * @returns The new payload.
+ * @internal Exported for the packages of this library.
  *
  * @example Set one field and remove another
  * ```ts

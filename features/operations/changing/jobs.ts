@@ -273,7 +273,7 @@ async function fetchPage(
   const keys = ids.map((id) => recordIdOf(link.names.jobs, id));
   const result = await records.call<Awaited<ReturnType<typeof fetchPage>> | Error>(
     "read jobs",
-    (store, signal) => store.find!(keys, signal).catch(asError),
+    (store, signal) => store.find(keys, signal).catch(asError),
   );
   if (!(result instanceof Error)) return result;
   // Distinguish an outage from a refusal: if the store is down, listing the workers throws too.

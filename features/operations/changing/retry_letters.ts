@@ -55,7 +55,7 @@ export class Letters {
   readonly #bq: BabelQueue;
   readonly #browseOptions: Omit<Look, "where">;
   readonly #isWanted: (message: ParsedMessage) => boolean;
-  /** True if the option `deadLetterQueue` makes all queues share one dead-letter queue. */
+  /** True if the option `deadLetter.queue` makes all queues share one dead-letter queue. */
   readonly #hasSharedDlq: boolean;
   #wantedCount = 0;
 

@@ -110,6 +110,7 @@ const UNIT_MS: Readonly<Record<string, number>> = {
  *
  * @param text For instance `90s`, `1h30m` or `1 h 30 min`.
  * @returns Milliseconds; undefined if the text is not valid.
+ * @internal Exported for the packages of this library.
  */
 export function durationOf(text: string): number | undefined {
   // Matches one amount and its unit. A count of days may have a thousands separator: `1,200 d`.
@@ -134,7 +135,7 @@ export function durationOf(text: string): number | undefined {
  *   prints it, or `2030-01-31` for the start of that day in UTC.
  * @returns Unix milliseconds; undefined if the text is not valid.
  */
-export function instantOf(text: string): number | undefined {
+function instantOf(text: string): number | undefined {
   const [, date, time = "00:00", offsetHours = "+00", offsetMinutes = "00"] =
     INSTANT_PATTERN.exec(text) ?? [];
   // `Date` rolls 31 February over into March, so check that the date survives a round trip.
@@ -146,9 +147,10 @@ export function instantOf(text: string): number | undefined {
 /**
  * Parses any absolute or relative time that the CLI or the inspector prints.
  *
- * @param text Anything that {@linkcode instantOf} accepts, or `in 3h`, `5 min ago` or `just now`.
+ * @param text An absolute time as in a filter, or `in 3h`, `5 min ago` or `just now`.
  * @param nowMs The current time, in Unix milliseconds.
  * @returns Unix milliseconds; undefined if the text is not valid.
+ * @internal Exported for the packages of this library.
  */
 export function momentOf(text: string, nowMs: number): number | undefined {
   if (text === "just now") return nowMs;

@@ -37,9 +37,9 @@ export function isInQueues(
 }
 
 /**
- * Returns the unexpired jobs with these ids. The result is empty if the store has no `find`, or if
- * `find` rejects. Credentials created only for searching timers may not be allowed to read jobs, so
- * the error is caught inside `calls.call`, where it does not count as a companion outage.
+ * Returns the unexpired jobs with these ids. The result is empty if the store's `find` rejects.
+ * Credentials created only for searching timers may not be allowed to read jobs, so the error is
+ * caught inside `calls.call`, where it does not count as a companion outage.
  */
 export async function findJobsById(
   bq: BabelQueue,
@@ -47,11 +47,11 @@ export async function findJobsById(
 ): Promise<FoundJob[]> {
   const { calls, names, host: { clock } } = await linkOf(bq);
   const ids = requestedIds.filter((id) => id.length <= MAX_ID_LENGTH);
-  if (!calls.finds || ids.length === 0) return [];
+  if (ids.length === 0) return [];
   const storedEntries = await calls.call(
     "read jobs",
     (store, signal) =>
-      store.find!(ids.map((id) => recordIdOf(names.jobs, id)), signal).catch(() => []),
+      store.find(ids.map((id) => recordIdOf(names.jobs, id)), signal).catch(() => []),
   );
   return storedEntries.flatMap((entry, index) => {
     const record = entry && decodeRecord(entry.data);

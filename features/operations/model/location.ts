@@ -25,6 +25,7 @@ const QUERY_TIMEOUT_MS = 10_000;
  *
  * @param bq The client.
  * @returns Broker, host and settings.
+ * @internal Exported for the packages of this library.
  */
 export function locationOf(bq: BabelQueue): Location {
   const { name: broker, forTools } = requireClient(bq).transport;
@@ -47,6 +48,7 @@ export function locationOf(bq: BabelQueue): Location {
  * @param bq A client that is connected.
  * @param queue The queue to locate.
  * @returns Broker, host and settings; only the settings if the broker does not answer.
+ * @internal Exported for the packages of this library.
  */
 export async function locate(bq: BabelQueue, queue: string): Promise<Location> {
   const { forTools } = requireClient(bq).transport;

@@ -263,24 +263,17 @@ class Search {
         running.map((message) => ({ ...message, queue, worker: name }))
       );
       for (const handler of reportedHandlers) {
-        if (this.#isMatch({ id: handler.messageId, traceId: handler.traceId ?? "" })) {
+        if (this.#isMatch({ id: handler.messageId, traceId: handler.traceId })) {
           this.#runningHandlers.push(handler);
         }
       }
-      const addHiddenGap = (count: number, why: string): void => {
-        const text = `${count} of them ${count === 1 ? "is" : "are"} ${why}`;
-        if (count > 0) this.#gaps.push({ kind: "handlers", queue: null, reason: "hidden", text });
-      };
       const totalRunning = workers.reduce((sum, { runningCount }) => sum + runningCount, 0);
-      addHiddenGap(
-        totalRunning - reportedHandlers.length,
-        "not reported, because a worker lists only its oldest handlers",
-      );
-      const withoutTraceId = reportedHandlers.filter(({ traceId }) => traceId === undefined);
-      addHiddenGap(
-        withoutTraceId.length,
-        "running in an older worker version, which does not report trace ids",
-      );
+      const hiddenCount = totalRunning - reportedHandlers.length;
+      if (hiddenCount > 0) {
+        const text = `${hiddenCount} of them ${hiddenCount === 1 ? "is" : "are"} not reported, ` +
+          "because a worker lists only its oldest handlers";
+        this.#gaps.push({ kind: "handlers", queue: null, reason: "hidden", text });
+      }
       return reportedHandlers.length;
     });
   }

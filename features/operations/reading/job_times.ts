@@ -111,7 +111,7 @@ async function* findTimersById(
     const page = jobs.slice(start, start + MAX_TIMERS_PER_PAGE);
     const ids = page.map(({ record }) => record.timerId!);
     const storedTimers = await untilAborted(
-      records.call("read timers", (store, signal) => store.find!(ids, signal).catch(() => [])),
+      records.call("read timers", (store, signal) => store.find(ids, signal).catch(() => [])),
       signal,
     );
     for (const [index, job] of page.entries()) yield [job, tryDecodeTimer(storedTimers[index])];

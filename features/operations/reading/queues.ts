@@ -113,7 +113,7 @@ export async function callTransport<T>(
 /** Returns the sorted work queues, replacing each dead-letter queue with its work queue. */
 function toWorkQueues(names: Set<string>, deadLetterQueueOf: (queue: string) => string): string[] {
   const [dlqA, dlqB] = [deadLetterQueueOf("a"), deadLetterQueueOf("b")];
-  // The `deadLetterQueue` option gives all queues the same dead-letter queue. Leave that queue
+  // The `deadLetter.queue` option gives all queues the same dead-letter queue. Leave that queue
   // out, unless it is the only one.
   if (dlqA === dlqB) {
     return [...names].filter((name) => name !== dlqA || names.size === 1).sort();
@@ -129,7 +129,7 @@ export function workQueueOf(
 ): string | undefined {
   // Infer the naming rule from two made-up queue names.
   const exampleDlq = deadLetterQueueOf("a");
-  // With the `deadLetterQueue` option, all queues share one dead-letter queue, which has no owner.
+  // With the `deadLetter.queue` option, all queues share one dead-letter queue, which has no owner.
   if (exampleDlq === deadLetterQueueOf("b")) return undefined;
   const suffix = exampleDlq.slice(1);
   // The suffix is not always last: on SQS, it comes before `.fifo`.

@@ -48,6 +48,7 @@ export interface FoundTimer extends FoundMessage {
  *
  * @param bq The client.
  * @returns True if the client was created with the `companion` option.
+ * @internal Exported for the packages of this library.
  */
 export function hasCompanion(bq: BabelQueue): boolean {
   return requireClient(bq).internals.companion !== undefined;
@@ -64,18 +65,10 @@ export function untilAborted<T>(promise: Promise<T>, signal: AbortSignal | undef
  * worker, a pause or a late schedule.
  *
  * @param bq The client. Without a companion, the result is the same as from `stats`.
- * @param options The queues to count.
+ * @param readReports Lets the caller share one read of the worker reports.
  * @returns One entry per work queue. If the companion is down, the entries have `timers: null` and
  *   the call does not reject.
  */
-export function statsWithTimers(
-  bq: BabelQueue,
-  options: CountOptions = {},
-): Promise<readonly TimedQueueStats[]> {
-  return countWithTimers(bq, options, () => linkOf(bq).then(reportsOf));
-}
-
-/** Like {@linkcode statsWithTimers}, but lets the caller share one read of the worker reports. */
 export async function countWithTimers(
   bq: BabelQueue,
   options: CountOptions,

@@ -133,6 +133,7 @@ export function workersIn(rows: readonly WorkerRow[]): FoundWorker[] {
  * @param count The number of bars.
  * @param minutesEach The number of minutes per bar. By default, the bars together cover a day.
  * @returns Every bar, including empty ones. A bar's `minuteMs` is the start of its first minute.
+ * @internal Exported for the packages of this library.
  */
 export function barsOf(
   minutes: readonly MinuteCount[],

@@ -26,6 +26,6 @@ export function ownGroupFilter(
   const ownGroup = isNamed ? transport.forCompanion?.copyFor?.(queue) : undefined;
   if (ownGroup === undefined) return () => true;
   const isInUse = ready + inFlight > 0 || workers.some(({ group }) => group === ownGroup);
-  // A worker of an older release reports no group, so it may belong to this one.
+  // A worker whose transport reports no group may belong to this one.
   return ({ group = ownGroup }) => !isInUse || group === ownGroup;
 }

@@ -50,16 +50,16 @@ export function sumRecentAttempts(
 /** Returns true if all recent failures are attempts of the same message. */
 export function isOneMessageFailing(workers: readonly FoundWorker[]): boolean {
   // `onlyFailing` is the id of a worker's only failing message, or undefined if nothing has failed.
-  // Null means that several messages have failed, or that the worker's release does not report it.
-  const failingIds = new Set(workers.map(({ recent }) => recent ? recent.onlyFailing : null));
+  // Null means that several messages have failed.
+  const failingIds = new Set(workers.map(({ recent }) => recent.onlyFailing));
   failingIds.delete(undefined);
   return failingIds.size === 1 && !failingIds.has(null);
 }
 
-/** Returns the URN (message type) that has failed most lately. Release 0.5.0 reports no URNs. */
+/** Returns the URN (message type) that has failed most lately. */
 export function mostFailingUrn(workers: readonly FoundWorker[]): string | undefined {
   const weightByUrn = new Map<string, number>();
-  for (const [urn, weight] of workers.flatMap(({ recent }) => recent?.failures ?? [])) {
+  for (const [urn, weight] of workers.flatMap(({ recent }) => recent.failures)) {
     weightByUrn.set(urn, (weightByUrn.get(urn) ?? 0) + weight);
   }
   return [...weightByUrn].sort(([, a], [, b]) => b - a)[0]?.[0];
@@ -70,7 +70,7 @@ export function mostFailingUrn(workers: readonly FoundWorker[]): string | undefi
  * successful run on any of the workers. Returns 0 if none has reported a long run.
  */
 export function maxRunMs(workers: readonly FoundWorker[], urn: string): number {
-  const runs = workers.flatMap(({ recent }) => recent?.longestMs ?? []);
+  const runs = workers.flatMap(({ recent }) => recent.longestMs);
   return HUNG_FACTOR * Math.max(0, ...runs.filter(([other]) => other === urn).map(([, ms]) => ms));
 }
 
@@ -88,7 +88,7 @@ export function runsLongJobs(
   const longJobs = running
     .map(({ urn, sinceMs, progressAtMs }) => ({ urn, forMs: seenAtMs - (progressAtMs ?? sinceMs) }))
     .filter(({ urn, forMs }) => forMs >= MINUTE_MS / 2 || maxRunMs(workers, urn) > MINUTE_MS);
-  return recent !== undefined && !recent.hasStallLimit && longJobs.length > 0 &&
+  return !recent.hasStallLimit && longJobs.length > 0 &&
     longJobs.every(({ urn, forMs }) => forMs < maxRunMs(workers, urn));
 }
 
@@ -105,5 +105,5 @@ export function showsProgress({ running, seenAtMs }: FoundWorker): boolean {
  * latest first attempt had waited in the queue, and the estimate is the median.
  */
 export function sampledAgeMs(workers: readonly FoundWorker[]): number | null {
-  return medianOf(workers.flatMap(({ recent }) => recent?.waitedMs ?? [])) ?? null;
+  return medianOf(workers.flatMap(({ recent }) => recent.waitedMs ?? [])) ?? null;
 }

@@ -131,7 +131,9 @@ const STALL_TEXTS: Readonly<Record<StallReason, string>> = {
 };
 
 /**
- * Counts queues as `statsWithTimers` does, and adds their status. It never receives a message.
+ * Counts queues as `stats` does, and adds their status and the time of their next timer. It never
+ * receives a message. If `queues` is omitted, it also includes queues that the broker does not list
+ * because all they have is timers, a worker, a pause or a late schedule.
  *
  * @param bq The client. Without a companion, the status is based on the broker's counts alone.
  * @param options The queues to report on.
@@ -333,9 +335,9 @@ function detectHang({ work }: Facts): QueueStatus | undefined {
   const live = work?.workers ?? [];
   // Until a worker has finished a handler, a long job is indistinguishable from a hung one.
   const stuck = live.filter((worker) =>
-    worker.recent?.hung && worker.handled > 0 && !runsLongJobs(worker, live)
+    worker.recent.hung && worker.handled > 0 && !runsLongJobs(worker, live)
   );
-  const hung = stuck.reduce((sum, { recent }) => sum + recent!.hung, 0);
+  const hung = stuck.reduce((sum, { recent }) => sum + recent.hung, 0);
   const slots = slotsOf(live);
   if (2 * hung <= slots) return undefined;
   const reason =
@@ -449,7 +451,7 @@ function detectBacklog(facts: Facts, causes: readonly QueueStatus[]): QueueStatu
   const isLargeBacklog = ready >= Math.max(MIN_BACKLOG_SIZE, slotsOf(live));
   const isPaused = causes.some(({ state, planned }) => planned && state === "paused");
   const isRateLimited = live.length > 0 && causes.every(({ planned }) => planned) &&
-    live.every((worker) => worker.recent?.isLimited);
+    live.every((worker) => worker.recent.isLimited);
   const isPlanned = isPaused || isRateLimited;
   const isBusy = !isPlanned && live.length > 0 &&
     (isLargeBacklog || live.every((worker) => worker.runningCount >= worker.concurrency));

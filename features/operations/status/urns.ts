@@ -18,9 +18,9 @@ import type { FoundWorker } from "../reading/workers.ts";
 /** Maximum number of URNs listed per queue. */
 const MAX_URNS = 50;
 
-/** Returns one entry per URN, latest failure first. Workers up to release 0.6.0 report no URNs. */
+/** Returns one entry per URN, latest failure first. */
 export function mergeUrnStats(workers: readonly FoundWorker[]): UrnWork[] {
-  const urnReports = workers.flatMap(({ recent }) => recent?.urns ?? []).sort(byLatestFailure);
+  const urnReports = workers.flatMap(({ recent }) => recent.urns).sort(byLatestFailure);
   return [...Map.groupBy(urnReports, ({ urn }) => urn)].map(([urn, entries]): UrnWork => {
     const typicalMs = medianOf(entries.flatMap(({ typicalMs }) => typicalMs ?? []));
     const { lastError } = entries[0]!;
@@ -46,11 +46,11 @@ export function unhandledUrns(
   // A `typicalMs` proves that a handler has run, whether or not it succeeded.
   const handledUrns = new Set(
     workers.flatMap(({ recent, running }) =>
-      [...recent?.urns?.filter(({ typicalMs }) => typicalMs !== undefined) ?? [], ...running]
+      [...recent.urns.filter(({ typicalMs }) => typicalMs !== undefined), ...running]
         .map(({ urn }) => urn)
     ),
   );
-  const releaseReports = workers.flatMap(({ recent }) => recent?.released ?? []);
+  const releaseReports = workers.flatMap(({ recent }) => recent.released ?? []);
   return [...Map.groupBy(releaseReports, ({ urn }) => urn)]
     .filter(([urn, entries]) =>
       !handledUrns.has(urn) && entries.some(({ backByMs }) => backByMs > nowMs)
@@ -69,18 +69,17 @@ export function deferredUrns(
   nowMs: number,
 ): { readonly urn: string; readonly forMs: number }[] {
   const statsByUrn = Map.groupBy(
-    workers.flatMap(({ recent }) => recent?.urns ?? []),
+    workers.flatMap(({ recent }) => recent.urns),
     ({ urn }) => urn,
   );
-  const deferralReports = workers.flatMap(({ recent }) => recent?.deferred ?? []);
+  const deferralReports = workers.flatMap(({ recent }) => recent.deferred ?? []);
   return [...Map.groupBy(deferralReports, ({ urn }) => urn)].flatMap(([urn, entries]) => {
     // `onlyId` is the id of a worker's only deferred message, or null if it has deferred several.
     const deferredIds = new Set(entries.map(({ deferral }) => deferral?.onlyId));
     const isSingleMessage = deferredIds.size === 1 && !deferredIds.has(null);
     if (isSingleMessage || entries.every(({ backByMs }) => backByMs <= nowMs)) return [];
-    // A worker of release 0.7.0 does not report when it last succeeded, so assume just now.
-    const successes = statsByUrn.get(urn)?.filter(({ handled }) => handled > 0) ?? [];
-    const lastSuccessMs = Math.max(...successes.map(({ handledAtMs }) => handledAtMs ?? nowMs));
+    const successTimesMs = statsByUrn.get(urn)?.flatMap(({ handledAtMs }) => handledAtMs ?? []);
+    const lastSuccessMs = Math.max(...successTimesMs ?? []);
     const forMs = Math.min(releaseSpanMs(entries), nowMs - lastSuccessMs);
     const longestDeferralMs = Math.max(...entries.map(({ deferral }) => deferral?.longestMs ?? 0));
     return forMs >= 2 * longestDeferralMs ? [{ urn, forMs }] : [];

@@ -95,7 +95,7 @@ outageTest(
   "unschedule() stops a schedule whose record the store has lost",
   async ({ client, store }, advanceToSecond) => {
     const { bq } = client();
-    const swap = store.swap!.bind(store);
+    const swap = store.swap.bind(store);
     // The store confirms the write, but stores nothing.
     store.swap = (swaps) => Promise.resolve(swaps.map(() => true));
     await bq.schedule("sync", everySeconds(100), URN, {});

@@ -11,12 +11,7 @@
  */
 
 import { BabelQueue, memory } from "@bq/core";
-import {
-  companionAdmin,
-  defineCompanion,
-  memoryCompanion,
-  MemoryCompanionStore,
-} from "@bq/core/companion";
+import { companionAdmin, memoryCompanion } from "@bq/core/companion";
 import { fakeClock } from "@bq/core/testing";
 import { Cron } from "croner";
 import assert from "node:assert/strict";
@@ -292,13 +287,6 @@ for (const { what, name = "a", rule = HOURLY, data = {}, options, error } of INV
 test("schedule() rejects if the client has no companion", async () => {
   const bq = new BabelQueue(memory());
   await assert.rejects(bq.schedule("a", HOURLY, URN, {}), /option 'companion'/);
-  await bq.close();
-});
-
-test("schedule() rejects if the store has no swap() method", async () => {
-  const store = Object.assign(new MemoryCompanionStore(), { swap: undefined });
-  const bq = new BabelQueue(memory(), { companion: defineCompanion(store) });
-  await assert.rejects(bq.schedule("a", HOURLY, URN, {}), /no swap\(\) method/);
   await bq.close();
 });
 

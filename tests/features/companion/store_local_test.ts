@@ -10,6 +10,7 @@
 
 import { BabelQueue, memory } from "@bq/core";
 import {
+  defineCompanion,
   MemoryCompanionStore,
   processName,
   sqlCompanion,
@@ -117,3 +118,13 @@ for (const { what, call, message } of INVALID_CALLS) {
 test("processName() ends with the process id", () => {
   assert.match(processName()!, new RegExp(`^(pid |.+:)${process.pid}$`));
 });
+
+for (const method of ["swap", "find"]) {
+  test(`defineCompanion() throws if the store has no ${method}()`, () => {
+    const store = Object.assign(new MemoryCompanionStore(), { [method]: undefined });
+    assert.throws(() => defineCompanion(store), {
+      code: "invalid_option",
+      message: new RegExp(`its store has no ${method}\\(\\) method`),
+    });
+  });
+}

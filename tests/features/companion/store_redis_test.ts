@@ -414,10 +414,10 @@ redisTest(
     const { store } = createStore(userClient.given);
     toClose.push({ close: () => store.close?.() });
     const swap = { expected: null, timers: [timer("job"), timer("message")] };
-    await store.swap!([swap], NEVER_ABORTED);
+    await store.swap([swap], NEVER_ABORTED);
     await store.remove([timer("message")], NEVER_ABORTED);
 
-    assert.deepEqual(await store.swap!([swap], NEVER_ABORTED), [true]);
+    assert.deepEqual(await store.swap([swap], NEVER_ABORTED), [true]);
 
     assert.deepEqual(await store.list("q", { max: 9 }, NEVER_ABORTED), [timer("job")]);
   },

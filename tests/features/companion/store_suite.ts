@@ -152,7 +152,7 @@ const CASES: Readonly<Record<string, Case>> = {
       freeId: { expected: null, timers: [moved("new"), moved("with new")] },
     };
 
-    const applied = await store.swap!(Object.values(swaps), NEVER_ABORTED);
+    const applied = await store.swap(Object.values(swaps), NEVER_ABORTED);
 
     const names = Object.keys(swaps);
     assert.deepEqual(Object.fromEntries(applied.map((result, index) => [names[index], result])), {
@@ -179,7 +179,7 @@ const CASES: Readonly<Record<string, Case>> = {
     const stored = [timer("Zoë", { version: "v2" }), timer("b", { queue: "other" })];
     await store.put(stored, NEVER_ABORTED);
     await claimIds(store);
-    const found = await store.find!(["b", "gone", "Zoë"], NEVER_ABORTED);
+    const found = await store.find(["b", "gone", "Zoë"], NEVER_ABORTED);
     // `find()` need not return due times, so compare only the other fields.
     const normalized = found.map((result) => {
       if (result === undefined) return undefined;
@@ -217,7 +217,7 @@ const CASES: Readonly<Record<string, Case>> = {
       const [expected = null] = await store.list("q", { max: 1 }, NEVER_ABORTED);
       const applied = await Promise.all(
         stores.map((rival, n) =>
-          rival.swap!([{ expected, timers: [timer("a", { version: round + n })] }], NEVER_ABORTED)
+          rival.swap([{ expected, timers: [timer("a", { version: round + n })] }], NEVER_ABORTED)
         ),
       );
       const [stored] = await store.list("q", { max: 1 }, NEVER_ABORTED);

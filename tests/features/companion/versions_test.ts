@@ -79,13 +79,6 @@ const LIMITED_STORES: { what: string; baseMs: number; limitStore(fixture: Fixtur
     },
   },
   {
-    what: "was written for 0.4.0, without swap() and find()",
-    baseMs: 200,
-    limitStore({ store }) {
-      Object.assign(store, { swap: undefined, find: undefined });
-    },
-  },
-  {
     what: "refuses retries",
     baseMs: 0,
     limitStore({ store }) {
@@ -368,7 +361,7 @@ test("a cancelable publish takes one round trip to the store, even if it replace
   withFixture(BROKERS.redis, async ({ clock, client, store }) => {
     const { bq } = client();
     const put = store.put.bind(store);
-    const find = store.find!.bind(store);
+    const find = store.find.bind(store);
     // Each call takes a second, so two calls in sequence would take two seconds.
     store.put = (...args) => clock.sleep(SECOND).then(() => put(...args));
     store.find = (...args) => clock.sleep(SECOND).then(() => find(...args));
@@ -396,7 +389,7 @@ test("a newer version removes every retry, even if its put() overtakes its find(
     // Versions 1 to 3 have failed, and their retries are waiting.
     assert.equal((await bq.size()).timers, 3);
 
-    const find = store.find!.bind(store);
+    const find = store.find.bind(store);
     store.find = (...args) => clock.sleep(1).then(() => find(...args));
     await Promise.all([publishVersion(bq, 7, 100 * SECOND), clock.advance(60 * SECOND)]);
     assert.deepEqual(retried, []);

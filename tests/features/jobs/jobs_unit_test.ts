@@ -12,7 +12,7 @@
  */
 
 import { BabelQueue, defineMessage, memory, NonRetriableError } from "@bq/core";
-import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
+import { defineCompanion } from "@bq/core/companion";
 import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 import { Jobs } from "@bq/core/jobs";
 import { drain } from "@bq/core/testing";
@@ -295,12 +295,3 @@ test("new Jobs() throws if the client has no companion", async () => {
   assert.throws(() => new Jobs(bq), /without the option 'companion'/);
   await bq.close();
 });
-
-for (const method of ["swap", "find"]) {
-  test(`new Jobs() throws if the companion's store has no ${method}()`, async () => {
-    const store = Object.assign(new MemoryCompanionStore(), { [method]: undefined });
-    const bq = new BabelQueue(memory(), { companion: defineCompanion(store as never) });
-    assert.throws(() => new Jobs(bq), new RegExp(`has no ${method}\\(\\)`));
-    await bq.close();
-  });
-}

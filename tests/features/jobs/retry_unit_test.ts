@@ -276,7 +276,7 @@ testWithService(
 for (
   const { what, options } of [
     { what: "separate dead-letter queues", options: {} },
-    { what: "a shared dead-letter queue", options: { deadLetterQueue: "failed" } },
+    { what: "a shared dead-letter queue", options: { deadLetter: { queue: "failed" } } },
   ]
 ) {
   testWithService(

@@ -7,7 +7,7 @@
  */
 
 import { defineMessage } from "@bq/core";
-import type { Job, JobId, Jobs, JobStatus } from "@bq/core/jobs";
+import type { Job, JobId, JobStatus } from "@bq/core/jobs";
 import assert from "node:assert/strict";
 import { z } from "zod";
 import { test } from "../../fixtures/harness.ts";
@@ -40,20 +40,13 @@ test("a Job type sets the result and progress types of its handler and its id", 
     assert.equal((await Array.fromAsync(jobs.watch(id)))[0]?.result?.kind, "csv");
   }));
 
-test("an untyped job works with a forwarding test double, an id of type any and type arguments", () =>
+test("an untyped job works with an id of type any and type arguments", () =>
   withJobs({}, async ({ jobs, run }) => {
-    const double: Pick<Jobs, "handle" | "publish" | "status" | "watch" | "result"> = {
-      handle: (message, handler, options) => jobs.handle(message, handler, options),
-      publish: (message, data, options) => jobs.publish(message, data, options),
-      status: (id) => jobs.status(id),
-      watch: (id) => jobs.watch(id),
-      result: (id) => jobs.result(id),
-    };
-    double.handle(Message, ({ rows }) => rows);
+    jobs.handle(Message, ({ rows }) => rows);
     // `JSON.parse` gives the id the type `any`.
-    const id = JSON.parse(`"${await double.publish(Message, { rows: "3" })}"`);
+    const id = JSON.parse(`"${await jobs.publish(Message, { rows: "3" })}"`);
     await run(1_000);
-    const inferred: number = await double.result(id);
+    const inferred: number = await jobs.result(id);
     assert.equal(inferred, 3);
 
     // Generic wrappers can pass their own type argument on.
@@ -62,5 +55,5 @@ test("an untyped job works with a forwarding test double, an id of type any and 
     const watch = <T>(): AsyncIterable<JobStatus<T>> => jobs.watch<T>(id);
     assert.equal(await result(), 3);
     assert.deepEqual(await Array.fromAsync(watch()), [await status()]);
-    assert.equal((await double.result<number>(id)).toFixed(), "3");
+    assert.equal((await jobs.result<number>(id)).toFixed(), "3");
   }));

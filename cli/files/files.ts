@@ -1,19 +1,18 @@
 /**
- * Reads the input files of commands, in the encodings that people save them in, and reports
- * failures in plain words. The path `-` means standard input.
+ * Reads the input files of commands, and reports failures in plain words. The path `-` means
+ * standard input.
  *
  * @module
  */
 
 import { messageOf, readJsonFile, readTextFile } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import { mkdtemp, open, rm, stat, writeFile } from "node:fs/promises";
+import { createReadStream } from "node:fs";
+import { mkdtemp, rm, stat, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { codeOf } from "../terminal/exit.ts";
 import type { Io } from "../terminal/io.ts";
-
-const CHUNK_BYTES = 65_536;
 
 const REASONS_BY_CODE: Readonly<Record<string, string>> = {
   ENOENT: "there is no such file or folder",
@@ -37,7 +36,7 @@ export function readErrorThrower(path: string): (why: string) => never {
 /** Reads a file in chunks. Throws if Ctrl-C has cut standard input short. */
 export async function* chunksOf(io: Io, path: string): AsyncGenerator<Uint8Array> {
   try {
-    if (path !== "-") return yield* readFileChunks(resolve(io.cwd, path));
+    if (path !== "-") return yield* createReadStream(resolve(io.cwd, path));
     const input = io.stdin[Symbol.asyncIterator]();
     while (true) {
       const chunk = await nextChunk(input, io.signal);
@@ -48,25 +47,6 @@ export async function* chunksOf(io: Io, path: string): AsyncGenerator<Uint8Array
     readErrorThrower(path)(reasonOf(error));
   }
   io.signal.throwIfAborted();
-}
-
-/** Avoids a read stream, which reads ahead and so may still be busy after its consumer stops. */
-async function* readFileChunks(path: string): AsyncGenerator<Uint8Array> {
-  const file = await open(path);
-  try {
-    while (true) {
-      const { buffer, bytesRead } = await file.read(
-        Buffer.alloc(CHUNK_BYTES),
-        0,
-        CHUNK_BYTES,
-        null,
-      );
-      if (bytesRead === 0) return;
-      yield buffer.subarray(0, bytesRead);
-    }
-  } finally {
-    await file.close();
-  }
 }
 
 /** Returns the next chunk, or undefined at the end of the input or as soon as `signal` aborts. */
@@ -121,7 +101,7 @@ export async function readBytes(
   return Buffer.concat(chunks);
 }
 
-/** Reads a UTF-8 or UTF-16 text file, and drops its byte order mark. */
+/** Reads a UTF-8 text file, and drops its byte order mark. */
 export async function readText(io: Io, path: string, maxBytes?: number): Promise<string> {
   return readTextFile(await readBytes(io, path, maxBytes), readErrorThrower(path));
 }

@@ -17,6 +17,9 @@ import type { Io } from "../terminal/io.ts";
 const MAX_UNCHECKED_VALUE_CHARS = 2 ** 20;
 const MAX_UNCHECKED_LINE_BYTES = 2 ** 26;
 
+/** PowerShell 5 saves redirected output as UTF-16, and can damage non-ASCII text as it does so. */
+const ENCODING_ADVICE = "save it as UTF-8. To write an export, use --out instead of '>'";
+
 /** The text of one value. It may be invalid JSON: a broken line does not affect its neighbours. */
 export interface FileValue {
   /** The number of the line on which the value begins, counted from 1. */
@@ -29,7 +32,7 @@ interface MessageLimits {
   readonly maxBytes: number;
 }
 
-/** Yields the values in a UTF-8 or UTF-16 file. Error messages call the file `name`. */
+/** Yields the values in a UTF-8 file. Error messages call the file `name`. */
 export async function* readJsonValues(
   io: Io,
   path: string,
@@ -40,7 +43,7 @@ export async function* readJsonValues(
   const splitter = new Splitter();
   const decoder = new TextDecoder("utf-8", { fatal: true });
   let lineNumber = 0;
-  for await (const bytes of splitLines(asUtf8(chunksOf(io, path), refuse))) {
+  for await (const bytes of splitLines(chunksOf(io, path))) {
     io.signal.throwIfAborted();
     lineNumber++;
     if (bytes.length > Math.max(maxBytes, MAX_UNCHECKED_LINE_BYTES) && !isSizeExempt(bytes)) {
@@ -51,7 +54,7 @@ export async function* readJsonValues(
       text = decoder.decode(bytes);
     } catch {
       text = decodeTruncatedLine(bytes) ??
-        refuse(`line ${lineNumber} is not UTF-8; save the file as UTF-8`);
+        refuse(`line ${lineNumber} is not UTF-8; ${ENCODING_ADVICE}`);
     }
     for (const value of splitter.read(text, lineNumber)) yield value;
     // The splitter buffers a multi-line value until it is complete, so limit its growth.
@@ -88,43 +91,6 @@ function decodeTruncatedLine(bytes: Uint8Array): string | undefined {
   } catch {
     return undefined;
   }
-}
-
-/**
- * Converts UTF-16 input to UTF-8, and passes other input through. UTF-16 is detected by its byte
- * order mark, or else by the zero byte in its first character.
- */
-async function* asUtf8(
-  chunks: AsyncIterable<Uint8Array>,
-  refuse: (why: string) => never,
-): AsyncGenerator<Uint8Array> {
-  // Collects the first two bytes. Undefined once the encoding is known.
-  let head: Uint8Array | undefined = new Uint8Array();
-  let utf16Decoder: TextDecoder | undefined;
-  const transcode = (chunk?: Uint8Array): Uint8Array => {
-    try {
-      return Buffer.from(utf16Decoder!.decode(chunk, { stream: chunk !== undefined }));
-    } catch {
-      return refuse("it is neither UTF-8 nor UTF-16; save it as UTF-8");
-    }
-  };
-  for await (let chunk of chunks) {
-    if (head !== undefined) {
-      head = Buffer.concat([head, chunk]);
-      chunk = head;
-      if (chunk.length < 2) continue;
-      head = undefined;
-      const [first, second] = chunk;
-      if ((first === 0xff && second === 0xfe) || second === 0) {
-        utf16Decoder = new TextDecoder("utf-16le", { fatal: true });
-      } else if ((first === 0xfe && second === 0xff) || first === 0) {
-        utf16Decoder = new TextDecoder("utf-16be", { fatal: true });
-      }
-    }
-    yield utf16Decoder ? transcode(chunk) : chunk;
-  }
-  if (head !== undefined) yield head;
-  if (utf16Decoder) yield transcode();
 }
 
 async function* splitLines(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {

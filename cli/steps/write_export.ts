@@ -73,5 +73,11 @@ export async function writeExport(
   if (file && out.json) out.jsonLine({ file: fileName, done: lineCount, stopped });
   const destination = file ? ` to '${fileName}'` : "";
   out.note(`${stopped ? "Interrupted. " : ""}Exported ${counted(lineCount)}${destination}.`);
+  if (!file && !io.stdout.isTTY && isWindows()) {
+    out.note(
+      "To save an export, use --out. In Windows PowerShell 5, '>' saves it as UTF-16, and " +
+        "'bq import' reads only UTF-8.",
+    );
+  }
   if (stopped) session.exitCode = EXIT.interrupted;
 }

@@ -1,5 +1,5 @@
 /**
- * Decodes text files in the encodings that editors save, and locates syntax errors in JSON files.
+ * Decodes UTF-8 text files, and locates syntax errors in JSON files.
  *
  * @module
  */
@@ -7,41 +7,20 @@
 import { decodeUtf8, decodeUtf8Lossy } from "../../core/text.ts";
 
 /**
- * Decodes UTF-8 or UTF-16, with or without a byte order mark. Line endings are preserved.
+ * Decodes UTF-8, with or without a byte order mark. Line endings are preserved.
  *
- * @param bytes The content of the file. Without a byte order mark, UTF-16 must begin with ASCII.
+ * @param bytes The content of the file.
  * @param refuse Throws the caller's error, which names the file.
  * @returns The text, without the byte order mark.
  * @internal Exported for the packages of this library.
  */
 export function readTextFile(bytes: Uint8Array, refuse: (why: string) => never): string {
-  const [firstByte, secondByte] = bytes;
-  // UTF-16 begins with a byte order mark, or with an ASCII character, whose high byte is zero.
-  const isLittleEndian = (firstByte === 0xff && secondByte === 0xfe) || secondByte === 0;
-  const isBigEndian = (firstByte === 0xfe && secondByte === 0xff) || firstByte === 0;
-  const text = isLittleEndian || isBigEndian
-    ? decodeUtf16(bytes, isLittleEndian)
-    : decodeUtf8(bytes);
+  const text = decodeUtf8(bytes);
   if (text !== null) return text.replace(/^\ufeff/, "");
-  if (isLittleEndian || isBigEndian) {
-    return refuse("it is neither UTF-8 nor UTF-16; save it as UTF-8");
-  }
   const lossyText = decodeUtf8Lossy(bytes);
   return refuse(
     `it is not UTF-8 at ${positionAt(lossyText, lossyText.indexOf("\ufffd"))}; save it as UTF-8`,
   );
-}
-
-/** Returns `null` if invalid. Avoids `TextDecoder`, which may not support both byte orders. */
-function decodeUtf16(bytes: Uint8Array, isLittleEndian: boolean): string | null {
-  if (bytes.length % 2 === 1) return null;
-  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
-  let text = "";
-  for (let offset = 0; offset < bytes.length; offset += 2) {
-    text += String.fromCharCode(view.getUint16(offset, isLittleEndian));
-  }
-  // Reject NUL characters, because UTF-32 decodes as UTF-16 with a NUL next to each character.
-  return text.isWellFormed() && !text.includes("\0") ? text : null;
 }
 
 /**

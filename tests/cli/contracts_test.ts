@@ -12,7 +12,6 @@
  */
 
 import assert from "node:assert/strict";
-import { Buffer } from "node:buffer";
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
 import { Parser } from "@asyncapi/parser";
@@ -321,14 +320,14 @@ const registry = (...names: string[]) => ({
   schemas: names.map((name) => ({ urn: `urn:babel:${name}`, schema: `${name}.json` })),
 });
 
-/** The new registry widens `a`, removes `b` and adds `c`. It uses UTF-16, CRLF and BOMs. */
+/** The new registry widens `a`, removes `b` and adds `c`. It uses CRLF and BOMs. */
 const TWO_VERSIONS = {
   "old/registry.json": registry("a", "b"),
   "old/a.json": object({ n: { enum: [1] } }),
   "old/b.json": object({}),
-  "new/registry.json": Buffer.from(
-    `\ufeff${JSON.stringify(registry("a", "c"), null, 2).replaceAll("\n", "\r\n")}`,
-    "utf16le",
+  "new/registry.json": `\ufeff${JSON.stringify(registry("a", "c"), null, 2)}`.replaceAll(
+    "\n",
+    "\r\n",
   ),
   "new/a.json": `\ufeff${JSON.stringify(object({ n: { enum: [1, 2] } }))}`,
   "new/c.json": object({}),

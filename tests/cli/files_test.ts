@@ -31,9 +31,6 @@ const FORMS: Readonly<Record<string, (lines: string[]) => string | Uint8Array>> 
   "CR as the line break": (lines) => lines.join("\r"),
   "concatenated parts that each have a BOM": (lines) =>
     lines.map((line) => `\ufeff${line}\n`).join(""),
-  "UTF-16 with a BOM": (lines) => utf16(`\ufeff${lines.join("\r\n")}`),
-  "UTF-16 without a BOM": (lines) => utf16(lines.join("\n")),
-  "UTF-16, big-endian": (lines) => utf16(`\ufeff${lines.join("\n")}`).swap16(),
   "an array on one line": (lines) => `[${lines.join(",")}]`,
   "an indented array": (lines) => JSON.stringify(parsed(lines), null, 2),
   "indented values": (lines) =>
@@ -94,9 +91,9 @@ const INVALID_INPUTS = [
     error: /line 2 is not UTF-8/,
   },
   {
-    what: "UTF-16 text without its last byte",
-    stdin: utf16(first).subarray(0, -1),
-    error: /neither UTF-8 nor UTF-16/,
+    what: "UTF-16 text, as a redirect in PowerShell 5 saves it",
+    stdin: utf16(`\ufeff${first}\r\n`),
+    error: /line 1 is not UTF-8; save it as UTF-8.*--out/s,
   },
 ];
 
@@ -147,11 +144,16 @@ test("check without a file is a usage error on a terminal", async () => {
   assertExitCode(await runBq(["check"], { columns: 80 }), 2);
 });
 
-test("publish sends the data in a UTF-16 file, but rejects invalid JSON and an array", async () => {
+test("publish sends the data in a file with a BOM, but rejects UTF-16, invalid JSON and an array", async () => {
   const shop = new Shop();
-  writeFileSync(`${shop.cwd}/good`, utf16('\ufeff{\r\n "name": "Zoë"\r\n}\r\n'));
+  writeFileSync(`${shop.cwd}/good`, '\ufeff{\r\n "name": "Zoë"\r\n}\r\n');
+  writeFileSync(`${shop.cwd}/wide`, utf16('\ufeff{"name": "Zoë"}'));
   writeFileSync(`${shop.cwd}/bad`, '{\n "a": 1,\n}');
   assertExitCode(await shop.bq(`publish ${ORDER} @good`));
+  assert.match(
+    assertExitCode(await shop.bq(`publish ${ORDER} @wide`), 1).stderr,
+    /save it as UTF-8/,
+  );
   assert.match(
     assertExitCode(await shop.bq(`publish ${ORDER} @bad`), 1).stderr,
     /trailing comma at line 2/,
@@ -194,7 +196,7 @@ test("import rejects dumps of Laravel's failed_jobs table, and points to the pay
     ]),
     "CSV": `${names}\r\n${quoted}\r\n`,
     "CSV without a header": `${quoted}\n`,
-    "semicolons in UTF-16": utf16(`\ufeff${names.join(";")}\r\n${quoted.join(";")}`),
+    "semicolons and a BOM": `\ufeff${names.join(";")}\r\n${quoted.join(";")}`,
     "tabs": `${names.join("\t")}\n${Object.values(row).join("\t")}`,
     "an SQL dump": `-- dump\n\nINSERT INTO \`failed_jobs\` VALUES (1,'u','${payload}');`,
   };

@@ -143,6 +143,12 @@ test("on Windows, an export to standard output is ASCII with the same values", a
   assert.deepEqual(valuesIn(escaped), valuesIn(plain));
 });
 
+test("only on Windows, an export to standard output recommends --out", async () => {
+  const shop = await new Shop().fail({ name: "Zoë" });
+  assert.match((await onWindows(() => shop.bq("export orders.dlq"))).stderr, /use --out/);
+  assert.doesNotMatch((await shop.bq("export orders.dlq")).stderr, /--out/);
+});
+
 test("lists and plans omit passwords and stacks, unlike --json, show and export", async () => {
   const store = new MemoryStore();
   const options = { queue: "orders", deadLetter: { stack: true }, maxAttempts: 1, onEvent() {} };

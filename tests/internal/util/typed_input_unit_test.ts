@@ -153,20 +153,13 @@ for (const { words, expected } of SWITCHES) {
   }
 }
 
-test("readJsonFile() reads UTF-8 and UTF-16, with any line ending and an optional BOM", () => {
-  const encodings = [
-    (text: string) => Buffer.from(text),
-    (text: string) => Buffer.from(text, "utf16le"),
-    (text: string) => Buffer.from(text, "utf16le").swap16(),
-  ];
+test("readJsonFile() reads UTF-8 with any line ending and an optional BOM", () => {
   const fileStyle = fc.tuple(fc.constantFrom("", "\ufeff"), fc.constantFrom("\n", "\r\n", "\r"));
   fc.assert(
     fc.property(fc.jsonValue({ stringUnit: "grapheme" }), fileStyle, (value, [bom, lineEnd]) => {
       const text = JSON.stringify(value, null, 2);
-      for (const encode of encodings) {
-        const bytes = encode(bom + text.replaceAll("\n", lineEnd));
-        assert.deepEqual(readJsonFile(bytes, refuse), JSON.parse(text));
-      }
+      const bytes = Buffer.from(bom + text.replaceAll("\n", lineEnd));
+      assert.deepEqual(readJsonFile(bytes, refuse), JSON.parse(text));
     }),
     SEEDED,
   );
@@ -178,9 +171,10 @@ test("readTextFile() refuses Latin-1, with the position of the first invalid byt
   });
 });
 
-test("readTextFile() refuses UTF-32", () => {
-  const utf32 = new Uint8Array([0xff, 0xfe, 0, 0, 0x31, 0, 0, 0]);
-  assert.throws(() => readTextFile(utf32, refuse), /neither UTF-8 nor UTF-16/);
+test("readTextFile() refuses UTF-16 with a byte order mark", () => {
+  assert.throws(() => readTextFile(Buffer.from("\ufeff{}", "utf16le"), refuse), {
+    message: "it is not UTF-8 at line 1, column 1; save it as UTF-8",
+  });
 });
 
 const INVALID_JSON = [

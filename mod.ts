@@ -24,11 +24,10 @@
  * messages, for example in a tool or a transport. `@bq/core/codec` exports it without the client.
  *
  * - Create, encode and decode an envelope: {@linkcode EnvelopeCodec}, with {@linkcode Codec},
- *   {@linkcode MakeOptions}, {@linkcode DecodeOptions} and {@linkcode SCHEMA_VERSION}.
+ *   {@linkcode MakeOptions} and {@linkcode DecodeOptions}.
  * - Validate a received body: {@linkcode readEnvelope}, with {@linkcode ReadOptions},
  *   {@linkcode EnvelopeReading}, {@linkcode Validation}, {@linkcode RejectReason} and
  *   {@linkcode Counting}.
- * - Check a body's field types and URN: {@linkcode identityVerdict} and {@linkcode IdentityVerdict}.
  * - Create or reset a dead letter: {@linkcode annotate}, with {@linkcode AnnotateOptions}, and
  *   {@linkcode resetForRedrive}.
  *

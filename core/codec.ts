@@ -96,9 +96,9 @@ export interface DecodeOptions {
 // Contract: C98.
 export interface Codec {
   /** The version of the envelope format. */
-  readonly SCHEMA_VERSION: typeof SCHEMA_VERSION;
+  readonly SCHEMA_VERSION: 1;
   /** The value that this library writes to `meta.lang`. */
-  readonly SOURCE_LANG: typeof SOURCE_LANG;
+  readonly SOURCE_LANG: "node";
   /**
    * Creates an envelope with a shallow copy of `data`.
    *

@@ -30,8 +30,6 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-          # Some tests take earlier releases from the history.
-          fetch-depth: 0
       - name: Install pip
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"

@@ -102,8 +102,7 @@ export class Jobs {
    *
    * @param bq A client with the option `companion`.
    * @param options How long records are kept.
-   * @throws {BabelQueueError} `unsupported` without a companion, or for a store without `swap` or
-   *   `find`; `invalid_option`.
+   * @throws {BabelQueueError} `unsupported` without a companion; `invalid_option`.
    */
   constructor(bq: BabelQueue, options: JobsOptions = {}) {
     this.#retention = checkOptions(options, { keepMs: duration(1), keepFailedMs: duration(1) });
@@ -140,7 +139,7 @@ export class Jobs {
    */
   handle<Definition, Output>(
     message: Definition & AnyDefinition<Output> & OnlyJob<Definition>,
-    handler: NoInfer<HandlerOf<Definition & object, Output>>,
+    handler: NoInfer<HandlerOf<Definition, Output>>,
     options?: HandleOptions,
   ): this;
   /**
@@ -228,7 +227,7 @@ export class Jobs {
    */
   publish<Definition>(
     message: Definition & AnyDefinition & OnlyJob<Definition>,
-    data: NoInfer<InputOf<Definition & object>>,
+    data: NoInfer<InputOf<Definition>>,
     options?: JobPublishOptions,
   ): Promise<JobId<Definition>>;
   /**

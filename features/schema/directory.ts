@@ -41,7 +41,7 @@ export interface RegistryProvider extends SchemaProvider {
 
 /**
  * Creates a provider from a registry file. Each schema is read on first use and then cached. Files
- * may be UTF-8 or UTF-16. If a `$ref` is a relative path, that file is embedded in the schema.
+ * must be UTF-8. If a `$ref` is a relative path, that file is embedded in the schema.
  *
  * @param path Path of `registry.json`. Its field `schemas` is a list of `{ urn, schema }`, where
  *   `schema` is a path relative to the registry's folder.
@@ -79,7 +79,7 @@ export function directoryProvider(path: string): RegistryProvider {
 /**
  * Reads one schema file, together with the files that its `$ref`s point to by relative path.
  *
- * @param path Path of the file, which may be UTF-8 or UTF-16.
+ * @param path Path of the file, which must be UTF-8.
  * @returns The schema, with the referenced files embedded under its `$defs`.
  * @throws {BabelQueueError} `invalid_option` if a file is missing or does not contain a JSON
  *   object; `unsupported` on a platform without a file system.

@@ -173,31 +173,6 @@ export const ACK: Decision = /* @__PURE__ */ Object.freeze({
  * @throws {BabelQueueError} `invalid_envelope` when a `failed` or `unknown_urn` delivery has a
  *   body that is not a JSON object, so that no dead letter can be created. Reading the `body` of
  *   its retry throws the same error.
- *
- * @example Settle a message that cannot be read
- * ```ts
- * import { memory } from "@bq/core";
- * import { decide } from "@bq/core/testing";
- * import assert from "node:assert/strict";
- *
- * const delivery = {
- *   queue: "orders",
- *   body: new TextEncoder().encode("not json"),
- *   reconciled: 0,
- *   nowMs: 1_760_000_000_000,
- *   random: 0.5,
- * };
- * const options = {
- *   maxAttempts: 3,
- *   deadLetter: true,
- *   retry: { baseMs: 0, multiplier: 1, maxMs: 0, jitter: "none", maxLocalDelayMs: 30_000 },
- *   unknownUrnReleaseDelayMs: 0,
- * } as const;
- * const outcome = { kind: "poison", cause: "not JSON" } as const;
- * const { settlement } = decide(outcome, delivery, memory().policy, options);
- * assert(settlement.kind === "deadLetter");
- * assert.equal(settlement.queue, "orders.dlq");
- * ```
  */
 export function decide(
   outcome: Outcome,

@@ -25,7 +25,6 @@ import {
   recordOf,
   SAMPLE_BODY,
   SAMPLE_TRACEPARENT,
-  SAMPLE_URN,
   sampleBodyWith,
 } from "./vectors.ts";
 

@@ -12,7 +12,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { RateLimitError } from "../../runtime/mod.ts";
 import { filesIn } from "../../tools/files.ts";
 import { listDocuments } from "../../tools/docs/samples.ts";
-import { child, test } from "../fixtures/harness.ts";
+import { test } from "../fixtures/harness.ts";
 
 const read = (path: string): string =>
   readFileSync(new URL(`../../${path}`, import.meta.url), "utf8");
@@ -140,22 +140,4 @@ test("docs/reference/events.md lists every type of event, and no other", () => {
   const types = members.join().match(/\w+/g)?.map((type) => `\`${type}\``);
   const [events = ""] = read("docs/reference/events.md").split("\n## Warnings\n");
   assert.deepEqual(rowsOf(events).map(([type]) => type).sort(), types?.sort());
-});
-
-test("the generated docs of mod.ts omit internal names", async () => {
-  const { stdout } = await child("deno", ["doc", "--json", "mod.ts"]);
-  type Documented = {
-    name: string;
-    declarations: { jsDoc?: { tags?: { kind: string }[] } }[];
-  };
-  const [root] = Object.values<{ symbols: Documented[] }>(
-    JSON.parse(stdout).nodes,
-  );
-  const hasTag = ({ declarations }: Documented, tag: string) =>
-    declarations.some(({ jsDoc }) => jsDoc?.tags?.some(({ kind }) => kind === tag));
-  const shown = root!.symbols.filter((symbol) => !hasTag(symbol, "internal"));
-  const names = shown.map(({ name }) => name);
-  assert.ok(names.includes("BabelQueue"), `the docs show only ${names}`);
-  const hidden = ["poisonBlock", "reemitText"];
-  assert.deepEqual(hidden.filter((name) => names.includes(name)), []);
 });

@@ -44,7 +44,7 @@ function declared(type: string): Defaults {
     `^export (?:interface|type) ${type} (.*?)\\{(?:\\}|([^]*?)^\\})`,
     "m",
   ).exec(source)!;
-  const parents = head!.match(/\b(?!Deprecated)\w+Options/g) ?? [];
+  const parents = head!.match(/\b\w+Options/g) ?? [];
   const inherited = parents.flatMap((parent) => Object.entries(declared(parent)))
     .filter(([name]) => !head!.includes("Pick<") || head!.includes(`"${name}"`));
   const own = [...body.matchAll(/([^]*?)^ {2}readonly (\w+)(\?)?:/gm)].map(

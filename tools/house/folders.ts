@@ -198,8 +198,11 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "executor.ts",
     "failover.ts",
     "missing_table.ts",
+    "mysql.ts",
     "names.ts",
     "placeholders.ts",
+    "postgres.ts",
+    "sqlite.ts",
     "store_table.ts",
   ],
 };

@@ -11,6 +11,7 @@
  */
 
 import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { z } from "zod";
@@ -532,18 +533,9 @@ test("directoryProvider() refuses a registry that has the key 'schemas' twice", 
   });
 });
 
-function encodeUtf16(text: string, byteOrder: "LE" | "BE"): Uint8Array {
-  return Uint8Array.from([...text].flatMap((letter) => {
-    const code = letter.charCodeAt(0);
-    return byteOrder === "LE" ? [code & 255, code >> 8] : [code >> 8, code & 255];
-  }));
-}
-
 const FILE_ENCODINGS = [
   { what: "a UTF-8 byte order mark", encode: (text: string) => `\ufeff${text}` },
   { what: "CRLF line endings", encode: (text: string) => `${text}\n`.replaceAll("\n", "\r\n") },
-  { what: "UTF-16LE encoding", encode: (text: string) => encodeUtf16(`\ufeff${text}`, "LE") },
-  { what: "UTF-16BE encoding", encode: (text: string) => encodeUtf16(`\ufeff${text}`, "BE") },
 ];
 
 for (const { what, encode } of FILE_ENCODINGS) {
@@ -557,6 +549,16 @@ for (const { what, encode } of FILE_ENCODINGS) {
     });
   });
 }
+
+test("directoryProvider() refuses a UTF-16 file, and says how to save it", () => {
+  const registry = Buffer.from('\ufeff{ "schemas": [] }', "utf16le");
+  withTempFolder((folder) => {
+    assert.throws(
+      () => providerFromFiles(folder, { "registry.json": registry }),
+      /registry\.json.*save it as UTF-8/,
+    );
+  });
+});
 
 /** Each message also gives the line, except for a duplicate key. */
 const MALFORMED_SCHEMA_FILES = [

@@ -107,7 +107,7 @@ export function sqsLambda(
   if (typeof bq?.internals?.consumeFrom !== "function") refuseOption("bq", bq, "a BabelQueue");
   const checkedOptions = checkOptions(options, { queue: plainName, concurrency: integer(1) });
   // Throws if one of the client's options cannot work on Lambda.
-  bq.internals.assertPushable?.();
+  bq.internals.assertPushable();
   const { clock, emit, maxAttempts } = bq.internals;
   const warnings = new Once();
   const warnOnce = (

@@ -400,5 +400,9 @@ scheduleTest(
       "the Cron option 'maxRuns'",
       "the Cron option 'paused'",
     ]);
+    assert.deepEqual(seen.of("warning").map(({ code }) => code), [
+      "optionIgnored",
+      "optionIgnored",
+    ]);
   },
 );

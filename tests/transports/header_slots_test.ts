@@ -7,7 +7,7 @@
  * every broker: a header with an empty name or value is dropped.
  *
  * @module
- * @level unit
+ * @level short
  */
 
 import assert from "node:assert/strict";

@@ -9,7 +9,7 @@
 
 import type { Clock } from "../core/clock.ts";
 import { BabelQueueError, ConnectionError } from "../core/errors.ts";
-import { checkOptions, integer, plainName, text } from "../internal/util/option_checks.ts";
+import { checkOptions, flag, integer, plainName, text } from "../internal/util/option_checks.ts";
 import { callAsPromise, withTimeout } from "../internal/util/timeouts.ts";
 import type {
   Peeked,
@@ -77,6 +77,7 @@ export async function countQueue(
   queue: string,
   options?: SizeOptions,
 ): Promise<QueueSize> {
+  if (options !== undefined) checkOptions(options, { gaps: flag, cheap: flag });
   const brokerSize = await sizeOnBroker(client, queue, options);
   return client.companion
     ? await (await client.companion.ready).size(queue, brokerSize, options?.cheap)

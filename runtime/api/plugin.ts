@@ -156,6 +156,8 @@ export type PayloadCheck = NonNullable<Plugin["check"]>;
 /** A function that wraps every handler: a plugin with only `handle`. */
 export type Middleware = NonNullable<Plugin["handle"]>;
 
+const HOOKS = ["check", "publish", "handle", "replay", "subscription", "event"] as const;
+
 /**
  * Validates the argument of `use`. A function becomes a plugin with only `handle`.
  *
@@ -166,6 +168,11 @@ export function toPlugin(candidate: Plugin | Middleware): Plugin {
     return { name: candidate.name || "function", handle: candidate };
   }
   if (isPlugin(candidate)) return candidate;
+  const invalidMember = findInvalidMember(candidate ?? {});
+  if (invalidMember !== undefined) {
+    const reason = `its member '${invalidMember}' must be a function, or have another name`;
+    throw new BabelQueueError("invalid_option", `Cannot use a plugin: ${reason}`);
+  }
   throw new BabelQueueError(
     "invalid_option",
     "Cannot use a plugin: it must be a function, or an object with a name and at least one hook " +
@@ -175,16 +182,16 @@ export function toPlugin(candidate: Plugin | Middleware): Plugin {
 
 /** Returns true for an object with a name and at least one hook. */
 export function isPlugin(value: unknown): boolean {
-  const { name, check, publish, handle, replay, subscription, event, active, attach } =
-    (value ?? {}) as Partial<Plugin>;
-  const hooks = [check, publish, handle, replay, subscription, event];
-  const hasValidHooks = hooks.some(isFunction) &&
-    [...hooks, active, attach].every((hook) => hook === undefined || isFunction(hook));
-  return typeof name === "string" && name !== "" && hasValidHooks;
+  const plugin = (value ?? {}) as Partial<Plugin>;
+  return typeof plugin.name === "string" && plugin.name !== "" &&
+    HOOKS.some((hook) => plugin[hook] !== undefined) && findInvalidMember(plugin) === undefined;
 }
 
-function isFunction(value: unknown): boolean {
-  return typeof value === "function";
+/** Returns the name of a member that the client would call, but that is not a function. */
+function findInvalidMember(plugin: Partial<Plugin>): string | undefined {
+  return [...HOOKS, "active", "attach"].find((member) =>
+    !["function", "undefined"].includes(typeof plugin[member as keyof Plugin])
+  );
 }
 
 /** Filters out the plugins whose `active` returns false. It copies the array only if any does. */

@@ -259,3 +259,12 @@ function messageEventTypes(events: readonly { readonly type: string }[]): string
     !["connected", "started", "stopped"].includes(type)
   );
 }
+
+test("use() names a plugin's member that is not a function", () =>
+  withClient({}, async ({ bq }) => {
+    await bq.connect();
+    assert.throws(() => bq.use({ name: "files", event() {}, attach: true } as never), {
+      code: "invalid_option",
+      message: /its member 'attach' must be a function/,
+    });
+  }));

@@ -561,3 +561,8 @@ for (const { name, options } of REMOVED_OPTIONS) {
     });
   });
 }
+
+test("size() rejects a number in place of its options", () =>
+  withClient({}, async ({ bq }) => {
+    await assert.rejects(bq.size("orders", 0 as never), { code: "invalid_option" });
+  }));

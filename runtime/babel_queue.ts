@@ -135,9 +135,8 @@ export class BabelQueue implements AsyncDisposable {
   /**
    * Creates a client that publishes and consumes messages. It connects on first use.
    *
-   * In a worker, set `retry` and `deadLetter`. By default a failed message is retried immediately,
-   * and most brokers drop it after the last attempt. A message can arrive twice, so make handlers
-   * safe to repeat.
+   * By default a failed message is tried three times, over about 30 s, and then becomes a dead
+   * letter. A message can arrive twice, so make handlers safe to repeat.
    *
    * @param transport The adapter for the broker. The client owns it, and `close` disconnects it.
    * @param options Overrides for the default options.
@@ -150,9 +149,6 @@ export class BabelQueue implements AsyncDisposable {
     assertFair(this.#options, transport, Boolean(this.#options.companion));
     const { clock, random, onEvent, queue, limits, maxAttempts, stallAfterMs } = this.#options;
     this.transport = transport;
-    // A starting worker may warn about dead-lettering, unless the user has turned it on or off.
-    const hasDeadLetterChoice = options.deadLetter !== undefined ||
-      options.onUnknownUrn === "dead_letter";
     this.#hub = new EventHub(onEvent, clock);
     this.#deadlines = new Deadlines(clock);
     this.#connection = new Connection(transport, clock, random, this.#hub);
@@ -234,7 +230,7 @@ export class BabelQueue implements AsyncDisposable {
       countWaiting: async (name) => (await countQueue(this.#inspection, name)).ready,
       supportsFairOption: (name) => obstacleToFairness(transport, name) === undefined,
       runner: this.#handlerRunner,
-    }, hasDeadLetterChoice);
+    });
   }
 
   /**

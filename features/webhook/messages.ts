@@ -313,6 +313,7 @@ function createPushPolicy(
     gatedOff: "native",
     exhaustedOff: "native",
     writeFailed: { kind: "return", localDelayMs: 0 },
+    isVolatile: brokerPolicy.isVolatile,
     // The sender is waiting for the response, so backoff is left to the sender.
     maxHoldMs: 0,
     shutdown: "return",

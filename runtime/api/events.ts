@@ -199,7 +199,7 @@ export type BabelQueueEvent =
      */
     | ({
       readonly type: "returned";
-      readonly cause: "shutdown" | "writeFailed" | "retryImpossible" | "paused" | "surplus";
+      readonly cause: "shutdown" | "writeFailed" | "paused" | "surplus";
     } & EventSubject)
     /** The worker left the message unacknowledged, so the broker decides what happens to it. */
     | ({ readonly type: "left" } & EventSubject)
@@ -325,11 +325,9 @@ export type BabelQueueEvent =
 
 /** The code of a `warning` event. `docs/reference/events.md` explains each one. */
 export type WarningCode =
-  | "deadLetterNotSet"
   | "deadLetterWorker"
   | "noHandlers"
   | "unreadQueue"
-  | "retryImpossible"
   | "forbiddenKey"
   | "urnAlias"
   | "jobIgnored"

@@ -45,7 +45,10 @@ export interface RetryOptions {
    * Wait after the first failure, in milliseconds. Each later wait is `multiplier` times the one
    * before. With 0, every retry is immediate.
    *
-   * @default {0}
+   * If you omit it, the first retry waits 1 s, and each later one 30 s. That default does not apply
+   * to `memory()`, `consume()`, pushed messages or Kafka's retry tiers.
+   *
+   * @default {undefined}
    */
   readonly baseMs?: number;
   /**
@@ -75,6 +78,11 @@ export interface RetryOptions {
    */
   readonly maxLocalDelayMs?: number;
 }
+
+/** The validated `retry` option. Without `baseMs`, the default backoff applies. */
+export type Backoff = Required<Omit<RetryOptions, "baseMs">> & {
+  readonly baseMs?: number | undefined;
+};
 
 /** The dead-letter queue's name: one name for all queues, or a suffix for each queue's name. */
 export interface DeadLetterQueueOptions {
@@ -150,9 +158,9 @@ export interface BabelQueueOptions extends FlowOptions {
    * (`orders.dlq`, on SQS `orders-dlq`). A string is the name of the queue; a word such as
    * `"false"` is rejected. An object sets a `queue` or a `suffix`.
    *
-   * `false` drops such messages and emits an event, unless `onUnknownUrn` is `dead_letter`. If you
-   * omit the option, they are dropped too, and the worker warns about that when it starts. Service
-   * Bus moves them to its own dead-letter sub-queue instead.
+   * If you omit the option, it is `true`, except that Service Bus uses its own dead-letter
+   * sub-queue, and a pushed message stays with its sender. `false` drops such messages and emits an
+   * event, unless `onUnknownUrn` is `dead_letter`.
    *
    * @default {undefined}
    */
@@ -160,15 +168,15 @@ export interface BabelQueueOptions extends FlowOptions {
   readonly deadLetter?: boolean | string | DeadLetterQueueOptions;
   /**
    * The backoff between attempts. `{ baseMs: 1_000, multiplier: 2 }` waits 1 s, then 2 s, and so
-   * on. By default there is no wait, so even a short outage uses all attempts.
+   * on. Without `baseMs`, the first retry waits 1 s, and each later one 30 s.
    *
    * If the broker cannot delay, a wait over `maxLocalDelayMs` needs a `companion`.
-   * Without one, Kafka ignores the computed wait and uses its retry tiers, which have fixed delays.
+   * Without one, Kafka's retry tiers replace the computed wait with their fixed delays.
    *
    * A handler that fails because it published with a delay that the broker cannot provide is not
    * retried, because it would fail again.
    *
-   * @default {{ baseMs: 0, multiplier: 1, maxMs: 0, jitter: "none", maxLocalDelayMs: 30000 }}
+   * @default {{ multiplier: 1, maxMs: 0, jitter: "none", maxLocalDelayMs: 30000 }}
    */
   readonly retry?: RetryOptions;
   /**
@@ -270,11 +278,13 @@ export interface ResolvedOptions extends Flow {
   readonly onUnknownUrn: UnknownUrnStrategy | undefined;
   readonly maxAttempts: number;
   readonly deadLetter: boolean;
+  /** True if the application has set `deadLetter` explicitly. */
+  readonly isDeadLetterSet: boolean;
   readonly deadLetterStack?: boolean;
   /** One name for all queues. Undefined derives a name per queue; null disables dead-lettering. */
   readonly deadLetterQueue: string | null | undefined;
   readonly deadLetterSuffix: string | undefined;
-  readonly retry: Required<RetryOptions>;
+  readonly retry: Backoff;
   readonly companion: Companion | boolean | undefined;
   readonly unknownUrnReleaseDelayMs: number;
   readonly shutdownTimeoutMs: number;
@@ -384,15 +394,16 @@ function guardRandom(random: () => number): () => number {
   };
 }
 
-/** The default options, including those that the contract prescribes. Contract: C126. */
+/** The default options, of which `deadLetter` and `retry` depart from the contract. Contract: C126. */
 export const DEFAULTS: Omit<ResolvedOptions, "random" | "hasStallLimit"> = {
   queue: "default",
   onUnknownUrn: undefined,
   maxAttempts: 3,
-  deadLetter: false,
+  deadLetter: true,
+  isDeadLetterSet: false,
   deadLetterQueue: undefined,
   deadLetterSuffix: undefined,
-  retry: { baseMs: 0, multiplier: 1, maxMs: 0, jitter: "none", maxLocalDelayMs: 30_000 },
+  retry: { multiplier: 1, maxMs: 0, jitter: "none", maxLocalDelayMs: 30_000 },
   companion: undefined,
   unknownUrnReleaseDelayMs: 0,
   shutdownTimeoutMs: 30_000,
@@ -422,6 +433,7 @@ export function resolveOptions(options: BabelQueueOptions = {}): ResolvedOptions
     ...(otherOptions as Partial<ResolvedOptions>),
     ...resolveFlow({ concurrency, rateLimit, circuitBreaker } as FlowOptions, DEFAULT_FLOW),
     ...expandDeadLetter(deadLetter),
+    isDeadLetterSet: deadLetter !== undefined,
     ...(typeof deadLetter === "object" && deadLetter.stack && { deadLetterStack: true }),
     hasStallLimit: otherOptions.stallAfterMs !== undefined,
     retry: { ...DEFAULTS.retry, ...checkRetryOptions(otherOptions.retry ?? {}) },
@@ -470,7 +482,7 @@ export function expandDeadLetter(
     ? option
     : { queue: typeof option === "string" ? option : undefined, suffix: undefined };
   return {
-    deadLetter: option !== undefined && option !== false,
+    deadLetter: option !== false,
     deadLetterQueue: queue,
     deadLetterSuffix: suffix,
   };

@@ -8,14 +8,21 @@
  * @module
  */
 
-import type { RetryOptions } from "./options.ts";
-import type { RetryDelay } from "../../transports/kit/policy.ts";
+import type { Backoff } from "./options.ts";
+import type { RetryDelay, SettlementPolicy } from "../../transports/kit/policy.ts";
 
 /**
  * Maximum delay handed to any broker: 100 years, so that now plus the delay stays an exact integer
  * and a valid date everywhere.
  */
 export const MAX_DELAY_MS: number = 3_155_760_000_000;
+
+/**
+ * The default backoff. A single failure costs only a moment, and the default three attempts still
+ * outlast a restart of a database.
+ */
+const FIRST_DEFAULT_WAIT_MS = 1_000;
+const LATER_DEFAULT_WAIT_MS = 30_000;
 
 /** The default local delay of a release, on a broker that would redeliver it immediately. */
 const RELEASE_PAUSE_MS = 1_000;
@@ -28,25 +35,55 @@ export interface Pace {
   readonly localDelayMs: number;
   /** The requested delay. Set only if a limit has shortened it. */
   readonly requestedMs?: number;
+  /** True if the local delay is the default backoff, which the user has not asked for. */
+  readonly isDefaultWait?: true;
 }
 
 /**
  * Returns the backoff after a failed attempt: `min(maxMs, baseMs * multiplier^(attempt - 1))`. It
- * is always finite, and is not rounded. Contract: G46, C157–C159.
+ * is always finite, and is not rounded. Without `baseMs`, it is the default backoff, capped at
+ * `maxMs`. Contract: G46, C157–C159.
  *
  * @param retry The resolved backoff options. A `maxMs` of 0 means no limit.
  * @param attempt The number of the failed attempt, from 1.
  * @param random A number of at least 0 and below 1. With `full` jitter, it scales the backoff.
  */
 export function retryDelayMs(
-  retry: Readonly<Pick<Required<RetryOptions>, "baseMs" | "multiplier" | "maxMs" | "jitter">>,
+  retry: Omit<Backoff, "maxLocalDelayMs">,
   attempt: number,
   random: number,
 ): number {
   if (retry.baseMs === 0) return 0; // The factor may overflow, and 0 * Infinity is NaN.
   const limitMs = retry.maxMs === 0 ? Number.MAX_VALUE : retry.maxMs;
-  const backoffMs = Math.min(limitMs, retry.baseMs * retry.multiplier ** (attempt - 1));
+  const defaultMs = attempt <= 1 ? FIRST_DEFAULT_WAIT_MS : LATER_DEFAULT_WAIT_MS;
+  const uncappedMs = retry.baseMs === undefined
+    ? defaultMs
+    : retry.baseMs * retry.multiplier ** (attempt - 1);
+  const backoffMs = Math.min(limitMs, uncappedMs);
   return retry.jitter === "full" ? backoffMs * random : backoffMs;
+}
+
+/** Returns how a retry is delayed. If the broker cannot retry at all, it waits in the worker. */
+export function delayMethodOf({ retry, retryDelay }: SettlementPolicy): RetryDelay {
+  return retry === "impossible" ? { kind: "local" } : retryDelay;
+}
+
+/** Returns where the backoff after a failed attempt is spent. See `retryDelayMs`. */
+export function backoffPace(
+  retry: Backoff,
+  attempt: number,
+  random: number,
+  policy: SettlementPolicy,
+): Pace {
+  const isDefault = retry.baseMs === undefined;
+  const delayMethod = isDefault && policy.defaultBackoff === "local"
+    ? { kind: "local" } as const
+    : delayMethodOf(policy);
+  const pace = retryPace(retryDelayMs(retry, attempt, random), delayMethod, retry.maxLocalDelayMs);
+  if (!isDefault) return pace;
+  // `requestedMs` is left out, because a shortened default deserves no warning.
+  const { delayMs, localDelayMs } = pace;
+  return { delayMs, localDelayMs, ...(localDelayMs > 0 && { isDefaultWait: true }) };
 }
 
 /**

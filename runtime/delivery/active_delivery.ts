@@ -15,9 +15,11 @@
  * awaitingStore       ready
  * awaitingClaim       ready
  * awaitingGate        ready
- * deciding            settling, delayedLocally, awaitingRoom, awaitingGate, running (its hook)
+ * deciding            settling, delayedLocally, awaitingRoom, awaitingRetry, awaitingGate,
+ *                     running (its hook)
  * delayedLocally      settling
  * awaitingRoom        settling, ready
+ * awaitingRetry       ready, deciding
  * settling            settling, deciding (after a failed write)
  * gone
  * ```
@@ -117,6 +119,8 @@ export class ActiveDelivery {
   chargePoint: ChargePoint = "atStart";
   /** The batch that the delivery is waiting in, until that batch starts. */
   batch: object | undefined;
+  /** True while later deliveries of its key or ordering unit may run, although it is unsettled. */
+  letsOthersPass = false;
 
   // Written by the Settler.
   /** True once the client's `Jobs` was notified that the message is dead-lettered or dropped. */
@@ -124,8 +128,8 @@ export class ActiveDelivery {
   /** How much of a retry's or release's delay the delivery has already spent in the worker. */
   waitedMs = 0;
   /**
-   * A retry may publish a copy of the message. If the queue is too full, the worker keeps the
-   * delivery and retries locally. This is the attempt count the copy would have had, or else 0.
+   * A retry may publish a copy of the message. If the queue is too full or the broker cannot retry,
+   * the worker retries locally. This is the attempt count the copy would have had, or else 0.
    */
   keptAttempts = 0;
 

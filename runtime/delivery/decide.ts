@@ -36,8 +36,15 @@ import { codeOf, describeCauses, formatStackFrames, orUndefined } from "../../co
 import type { OffRoute, RetryDelay, SettlementPolicy } from "../../transports/kit/policy.ts";
 import { isDelayRefusal } from "../../transports/kit/rules.ts";
 import type { DeadLetterReason, Settlement } from "../../transports/kit/transport.ts";
-import type { RetryOptions, UnknownUrnStrategy } from "../api/options.ts";
-import { type Pace, releasePace, retryDelayMs, retryPace } from "../api/retry.ts";
+import type { Backoff, UnknownUrnStrategy } from "../api/options.ts";
+import {
+  backoffPace,
+  delayMethodOf,
+  type Pace,
+  releasePace,
+  retryDelayMs,
+  retryPace,
+} from "../api/retry.ts";
 
 /** The delivery to settle, with the time and the random number that the decision may use. */
 export interface Subject {
@@ -108,6 +115,8 @@ export interface FailedWrite {
   readonly failures: number;
   /** Time since the first failure, in milliseconds. */
   readonly forMs: number;
+  /** True if the message keeps crashing workers. A copy would lose the evidence of that. */
+  readonly crashesWorkers?: boolean;
 }
 
 /**
@@ -131,7 +140,7 @@ export interface DecideOptions {
   /** Adds the stack trace of an error to its dead letter. */
   readonly deadLetterStack?: boolean | undefined;
   /** The backoff, and the maximum local delay. */
-  readonly retry: Required<RetryOptions>;
+  readonly retry: Backoff;
   /** Delay of an unknown URN's release, in milliseconds. */
   readonly unknownUrnReleaseDelayMs: number;
 }
@@ -144,6 +153,10 @@ export interface Decision {
   readonly localDelayMs: number;
   /** The requested delay. Set only if the broker's or the worker's limit has shortened it. */
   readonly requestedMs?: number;
+  /** True if the local delay is the default backoff, which the user has not asked for. */
+  readonly isDefaultWait?: true;
+  /** True for a retry that the broker is not told of: the worker runs the next attempt itself. */
+  readonly isInPlace?: true;
 }
 
 /** A retry or a release whose delay is provided by a timer in the companion. */
@@ -198,7 +211,7 @@ export function decide(
     case "gated":
       return decideUnsupportedVersion(input, outcome.version);
     case "writeFailed":
-      return decideFailedWrite(policy, outcome.failed);
+      return decideFailedWrite(input, outcome.failed);
     case "shutdown":
     case "paused":
     case "surplus":
@@ -244,14 +257,11 @@ function decideFailure(
   if (isFinalFailure(error, attempt, options.maxAttempts)) {
     return decideFinalFailure(input, reason, error, attempt);
   }
-  const requestedMs = requestedDelayMs(error, "retry_after") ??
-    retryDelayMs(options.retry, attempt, subject.random);
-  return decideRetry(
-    input,
-    attempt,
-    retryPace(requestedMs, policy.retryDelay, options.retry.maxLocalDelayMs),
-    () => editedBody(input, { attempts: attempt }),
-  );
+  const requestedMs = requestedDelayMs(error, "retry_after");
+  const pace = requestedMs === undefined
+    ? backoffPace(options.retry, attempt, subject.random, policy)
+    : retryPace(requestedMs, delayMethodOf(policy), options.retry.maxLocalDelayMs);
+  return decideRetry(input, attempt, pace, () => editedBody(input, { attempts: attempt }));
 }
 
 /** Returns true when the failure of this attempt is not retried. */
@@ -292,7 +302,7 @@ function decideDeferral(input: DecisionInput, error: unknown): Decision {
     const pace = retryPace(requestedMs || defaultDelayMs, COPY_DELAY_METHOD, 0);
     return decisionWithPace({ kind: "release", delayMs: pace.delayMs }, pace);
   }
-  const delayMethod = subject.isNearLimit ? { kind: "local" } as const : policy.retryDelay;
+  const delayMethod = subject.isNearLimit ? { kind: "local" } as const : delayMethodOf(policy);
   const pace = releasePace(requestedMs, delayMethod, options.retry.maxLocalDelayMs);
   // The first copy is made by a `return`, which carries no delay, so this time the message waits
   // in the worker. Its handler has run, but only `unstarted` makes the transport create the copy.
@@ -313,10 +323,11 @@ function decideDeferral(input: DecisionInput, error: unknown): Decision {
  */
 export function delayCutShortByTier(
   outcome: Outcome,
-  { settlement }: Decision,
+  { settlement, isInPlace }: Decision,
   delayMethod: RetryDelay,
   options: Pick<DecideOptions, "retry">,
 ): number | undefined {
+  if (isInPlace) return undefined;
   // With tiers, a retry has a `delayMs` only if the companion delays it, and then no tier is used.
   if (delayMethod.kind !== "tiers" || settlement.kind !== "retry" || settlement.delayMs > 0) {
     return undefined;
@@ -393,7 +404,12 @@ function decideUnknownUrn(input: DecisionInput, error: Error): Decision {
     case "delete":
       return ACK;
     case "dead_letter": {
-      if (!writesDeadLetters(input)) return ACK; // `deadLetterQueue: null` overrides the strategy.
+      // `deadLetterQueue: null` overrides the strategy. A pushed message on `memory()` has that
+      // setting only because its sender must keep it.
+      if (!writesDeadLetters(input)) {
+        const staysWithSender = policy.isVolatile && policy.exhaustedOff === "native";
+        return staysWithSender ? toNativeDeadLetterQueue("unknown URN", error.message) : ACK;
+      }
       const attempts = clampAttempts(subject.reconciled);
       const deadLetter = deadLetterBlock({
         reason: "unknown_urn",
@@ -407,7 +423,7 @@ function decideUnknownUrn(input: DecisionInput, error: Error): Decision {
     case "release": {
       const pace = releasePace(
         options.unknownUrnReleaseDelayMs,
-        policy.retryDelay,
+        delayMethodOf(policy),
         options.retry.maxLocalDelayMs,
       );
       const releaseUsesNoAttempt = policy.release === "unbounded";
@@ -450,8 +466,7 @@ function decidePoison(input: DecisionInput, cause: string): Decision {
     case "retry": {
       const attempt = currentAttemptNumber(input);
       if (attempt >= options.maxAttempts) return ACK;
-      const requestedMs = retryDelayMs(options.retry, attempt, subject.random);
-      const pace = retryPace(requestedMs, policy.retryDelay, options.retry.maxLocalDelayMs);
+      const pace = backoffPace(options.retry, attempt, subject.random, policy);
       return decideRetry(input, attempt, pace, () => subject.body);
     }
     case "native":
@@ -484,12 +499,11 @@ function decideUnsupportedVersion(input: DecisionInput, version: unknown): Decis
  * Handles a dead letter or retry copy that could not be published: requeues the original, or leaves
  * it to the broker. If the policy says "again", it first repeats the write with backoff.
  */
-function decideFailedWrite(
-  { writeFailed: rule }: SettlementPolicy,
-  failedWrite?: FailedWrite,
-): Decision {
+function decideFailedWrite(input: DecisionInput, failedWrite?: FailedWrite): Decision {
+  const rule = input.policy.writeFailed;
   if (rule.kind !== "again") {
-    return { settlement: { kind: rule.kind }, localDelayMs: rule.localDelayMs };
+    return decideCopyOfRefusedLetter(input, failedWrite, rule.copyDelayMs) ??
+      { settlement: { kind: rule.kind }, localDelayMs: rule.localDelayMs };
   }
   const { localDelayMs, maxLocalDelayMs, forMs: repeatForMs } = rule;
   if (failedWrite === undefined || failedWrite.forMs >= repeatForMs) {
@@ -499,14 +513,31 @@ function decideFailedWrite(
   return { settlement: failedWrite.settlement, localDelayMs: waitMs };
 }
 
+/**
+ * Replaces a message whose dead letter was refused with a delayed copy, if the policy has a delay
+ * for that. The copy keeps the count, so its delivery is the last attempt again. Contract: G36.
+ */
+function decideCopyOfRefusedLetter(
+  input: DecisionInput,
+  failedWrite: FailedWrite | undefined,
+  delayMs: number | undefined,
+): Decision | undefined {
+  if (delayMs === undefined || failedWrite?.settlement.kind !== "deadLetter") return undefined;
+  const { reason } = failedWrite.settlement;
+  // The copy of a message with an unsupported schema version would lose that version.
+  if (reason === "gated" || failedWrite.crashesWorkers) return undefined;
+  const attempts = clampAttempts(input.subject.reconciled);
+  const createBody = (): Uint8Array =>
+    reason === "poison" ? input.subject.body : editedBody(input, { attempts });
+  return decideRetry(input, attempts, { delayMs, localDelayMs: 0 }, createBody);
+}
+
 function decideRetry(
   input: DecisionInput,
   attempts: number,
   pace: Pace,
   createBody: () => Uint8Array,
 ): Decision {
-  // Kafka without tiers has nowhere to publish a retry, so it is a failed write. Contract: K25.
-  if (input.policy.retry === "impossible") return decideFailedWrite(input.policy);
   let cachedBody: Uint8Array | undefined;
   const settlement: Settlement = {
     kind: "retry",
@@ -516,13 +547,13 @@ function decideRetry(
       return cachedBody ??= createBody();
     },
   };
-  return decisionWithPace(settlement, pace);
+  const decision = decisionWithPace(settlement, pace);
+  // Kafka without tiers has nowhere to publish a retry. Contract: K25.
+  return input.policy.retry === "impossible" ? { ...decision, isInPlace: true } : decision;
 }
 
-function decisionWithPace(settlement: Settlement, { localDelayMs, requestedMs }: Pace): Decision {
-  return requestedMs === undefined
-    ? { settlement, localDelayMs }
-    : { settlement, localDelayMs, requestedMs };
+function decisionWithPace(settlement: Settlement, { delayMs: _, ...localPace }: Pace): Decision {
+  return { settlement, ...localPace };
 }
 
 /** Maximum length of a native dead letter's description, in UTF-16 units. Contract: A15. */

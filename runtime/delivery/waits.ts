@@ -61,7 +61,8 @@ export type WaitState =
   | "finishing"
   | "awaitingWrite"
   | "delayedLocally"
-  | "awaitingRoom";
+  | "awaitingRoom"
+  | "awaitingRetry";
 
 // The values of `Wait.requeue`. A cause that is not listed leaves the delivery waiting.
 const ALWAYS: Wait["requeue"] = { surplus: "surplus", paused: "paused", shutdown: "shutdown" };
@@ -113,6 +114,8 @@ export const WAITS: Readonly<Record<WaitState, Wait> & Partial<Record<string, Wa
    * shutdown tries once more to publish the copy.
    */
   awaitingRoom: row("settler", "delay", {}, "atStart", "delayedLocally"),
+  /** Waits in the worker for its next attempt, because the broker cannot retry. */
+  awaitingRetry: row("settler", "delay", ON_STOP, "atStart", "delayedLocally"),
 };
 
 function row(
@@ -133,6 +136,9 @@ export function emptyTally(): Tally {
   const entries = Object.values(WAITS).map((wait) => [wait!.takes, { count: 0, bytes: 0 }]);
   return Object.fromEntries(entries);
 }
+
+/** The worker stops receiving while this many deliveries wait out a delay in it. */
+export const MAX_DELAYED_LOCALLY = 10_000;
 
 /** The worker stops receiving when the bodies that wait without a slot reach this total size. */
 export const MAX_WAITING_BYTES: number = 64 * 2 ** 20;

@@ -57,8 +57,13 @@ export class Order {
    */
   retryReorders(active: ActiveDelivery): boolean {
     const { delivery, placement } = active;
-    const retryKeepsPosition = this.#env.mode.senderRetries ||
-      (this.#env.choices.retryKeepsOrder && this.source.ordered);
-    return !retryKeepsPosition && (placement.key ?? delivery.key) != null && this.isOrdered(active);
+    return !this.retryKeepsPosition && (placement.key ?? delivery.key) != null &&
+      this.isOrdered(active);
+  }
+
+  /** True if the broker or the sender makes later messages wait for a retry. */
+  get retryKeepsPosition(): boolean {
+    return this.#env.mode.senderRetries ||
+      (this.#env.choices.retryKeepsOrder && this.source.ordered === true);
   }
 }

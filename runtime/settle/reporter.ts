@@ -27,7 +27,7 @@ type WarningDetails = Pick<Extract<BabelQueueEvent, { type: "warning" }>, "excep
 /** Maximum number of once-only warnings that are remembered. Further ones may repeat. */
 const MAX_REMEMBERED_WARNINGS = 10_000;
 
-/** Appended to the warnings about a delay that was shortened or skipped. */
+/** Appended to the warnings about a delay that was shortened. */
 const COMPANION_HINT =
   ". To allow delays of any length, set the option 'companion', which adds a store for delayed " +
   "messages. That does not help messages that must stay in order";
@@ -152,13 +152,14 @@ export class Reporter {
           return this.#reportSettlement(active, { kind: "release", delayMs: 0 }, cause);
         }
         this.counts.returned++;
-        if (
-          cause === "shutdown" || cause === "writeFailed" || cause === "paused" ||
-          cause === "surplus"
-        ) {
-          return this.emit(active, { level: "info", type: "returned", cause });
-        }
-        return this.emit(active, { level: "warn", type: "returned", cause: "retryImpossible" });
+        // Any other cause means that a retry or a dead letter could not be built or written.
+        return this.emit(active, {
+          level: "info",
+          type: "returned",
+          cause: cause === "shutdown" || cause === "paused" || cause === "surplus"
+            ? cause
+            : "writeFailed",
+        });
       case "leave":
         // The broker takes the message back when the subscription closes, so this is a requeue.
         if (cause === "paused" || cause === "surplus") {
@@ -172,7 +173,7 @@ export class Reporter {
           level: "warn",
           type: "deadLettered",
           reason: settlement.reason,
-          deadLetterQueue: settlement.queue,
+          deadLetterQueue: active.delivery.deadLetteredTo ?? settlement.queue,
         });
       case "deadLetterNatively":
         this.counts.deadLettered++;
@@ -300,14 +301,8 @@ export class Reporter {
     return waitedMs + brokerWaitMs(settlement, this.#env.transport.policy.retryDelay);
   }
 
-  localDelayLimit(limit: number, active: ActiveDelivery): void {
-    const text = `a delay was skipped because ${limit} messages are already delayed in this ` +
-      `worker${COMPANION_HINT}`;
-    this.#warnOnce("localDelayLimit", text, active);
-  }
-
   /**
-   * Reports a retry or release that the worker runs itself, because the queue was full.
+   * Reports a retry or release that the worker runs itself, because the broker cannot take it.
    *
    * @param delayMs How long the message has waited in the worker.
    */

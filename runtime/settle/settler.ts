@@ -3,7 +3,7 @@
  * acknowledgement, a retry or a dead letter.
  *
  * 1. `schedule` takes the decision. Where the broker cannot delay a retry, the delivery first waits
- *    in the worker: a _local delay_.
+ *    in the worker: a _local delay_. Where it cannot retry at all, `InPlaceRetries` takes over.
  * 2. The settlement is queued until the worker calls `send`, which passes it to the transport.
  * 3. Each answer arrives at `settleAnswered` or `settleFailed`.
  *
@@ -36,14 +36,12 @@ import { notifyFailureListener } from "../delivery/final_failure.ts";
 import { BlockedWrites } from "./blocked_writes.ts";
 import { decideDelivery } from "./decide_delivery.ts";
 import { planForFullQueue, type QueueFullPlan, withRestOfDelay } from "./full_queue.ts";
+import { InPlaceRetries } from "./in_place_retries.ts";
 import type { Reporter } from "./reporter.ts";
 import { ReturnLoops } from "./return_loops.ts";
 import { type PendingSettlement, settleBatch, type SettleListener } from "./settle_batch.ts";
 import { smallerSettlement, tooLargeText } from "./too_large.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
-
-/** Maximum number of deliveries that one worker delays locally at a time. */
-const MAX_LOCALLY_DELAYED = 1_000;
 
 /** The delivery manager, as its settler sees it. */
 export interface SettlerOwner {
@@ -55,6 +53,8 @@ export interface SettlerOwner {
   leave(active: ActiveDelivery): void;
   /** Takes a delivery back for its next run. */
   runAgain(active: ActiveDelivery): void;
+  /** Reports that a delivery waits here for the default backoff, before the broker retries it. */
+  beginDefaultWait(active: ActiveDelivery): void;
 }
 
 /** A settlement that waits in the worker. */
@@ -67,6 +67,18 @@ interface LocalDelay {
   readonly timer: Deadline;
   /** Set when a full queue has rejected the copy: how long to wait, and what to do then. */
   readonly queueFullPlan?: QueueFullPlan;
+  /** True for the default backoff, which a shutdown cuts short without a warning. */
+  readonly isDefaultWait?: boolean;
+}
+
+/** The failed writes of one delivery. */
+interface WriteFailures {
+  readonly failures: number;
+  /** The time of the first failure, by `Clock.elapsed`. */
+  readonly sinceMs: number;
+  /** The latest error. Undefined if the transport has only declined the write as a precaution. */
+  readonly error: Error | undefined;
+  readonly isDeadLetter: boolean;
 }
 
 export class Settler implements SettleListener {
@@ -78,10 +90,8 @@ export class Settler implements SettleListener {
   readonly #reporter: Reporter;
   readonly #owner: SettlerOwner;
   readonly #localDelays: Map<ActiveDelivery, LocalDelay> = new Map();
-  /** Each delivery's number of failed writes, and the time of the first, by `Clock.elapsed`. */
-  readonly #writeFailureHistory: Map<ActiveDelivery, { failures: number; sinceMs: number }> =
-    new Map();
-  #lastWriteError: Error | undefined;
+  readonly #writeFailureHistory: Map<ActiveDelivery, WriteFailures> = new Map();
+  readonly inPlaceRetries: InPlaceRetries;
   /** Tracks failing messages that are requeued without using an attempt, and may loop forever. */
   readonly loops: ReturnLoops;
   /** The deliveries whose write is overdue or has failed. */
@@ -99,6 +109,7 @@ export class Settler implements SettleListener {
     this.#reporter = reporter;
     this.#owner = owner;
     this.blockedWrites = new BlockedWrites(env);
+    this.inPlaceRetries = new InPlaceRetries(env);
     this.loops = new ReturnLoops(env.clock);
   }
 
@@ -107,9 +118,13 @@ export class Settler implements SettleListener {
     return this.#unsentSettlements.length;
   }
 
-  /** The latest write error, as long as any delivery is still held up by a failed write. */
+  /**
+   * The error of a failed write that makes the worker unready. A refused dead letter counts only
+   * once it keeps the worker from receiving, because a restart would not grant a missing right.
+   */
   get writeError(): Error | undefined {
-    return this.#writeFailureHistory.size > 0 ? this.#lastWriteError : undefined;
+    return [...this.#writeFailureHistory.values()]
+      .findLast(({ error, isDeadLetter }) => error && (!isDeadLetter || this.full))?.error;
   }
 
   /** True when so many writes are blocked that nothing more may be received. */
@@ -117,10 +132,14 @@ export class Settler implements SettleListener {
     return this.blockedWrites.full;
   }
 
-  /** Begins the shutdown: cuts every local delay short, and allows no new ones. */
+  /**
+   * Begins the shutdown: cuts every local delay short, and allows no new ones. In-place retries go
+   * on until the worker requeues them, so that `consume` finishes the attempts that it has begun.
+   */
   endLocalDelays(): void {
     this.isShuttingDown = true;
     for (const active of [...this.#localDelays.keys()]) this.#endLocalDelay(active, true);
+    for (const active of this.inPlaceRetries.deferred) this.#requeueDeferred(active);
   }
 
   /**
@@ -142,6 +161,7 @@ export class Settler implements SettleListener {
   forget(active: ActiveDelivery): void {
     if (this.#writeFailureHistory.size > 0) this.#writeFailureHistory.delete(active);
     this.blockedWrites.forget(active);
+    this.inPlaceRetries.remove(active);
     // `keeper` names the part of the worker in which a delivery waits. Here, that is a local delay.
     if (active.wait?.keeper !== "settler") return;
     this.#env.deadlines.remove(this.#localDelays.get(active)?.timer);
@@ -150,20 +170,33 @@ export class Settler implements SettleListener {
 
   /** Carries out a decision with the next `send`, or after the decision's local delay. */
   schedule(active: ActiveDelivery, decision: Decision, cause: SettleCause): void {
-    const { settlement, localDelayMs } = decision;
+    if (decision.isInPlace) return this.#retryInPlace(active, decision, cause);
+    const { settlement, localDelayMs, isDefaultWait = false } = decision;
     if (localDelayMs <= 0) return this.#beginSettling(active, settlement, cause);
     if (this.isShuttingDown) {
-      this.#reporter.delayCutByStop(localDelayMs, settlement, active);
+      if (!isDefaultWait) this.#reporter.delayCutByStop(localDelayMs, settlement, active);
       return this.#beginSettling(active, settlement, cause);
     }
-    // With too many local delays, further ones are skipped. But repeating a failed write and a
-    // `return` use no attempt, so without their delay they would spin in a busy loop.
-    const mustWait = this.#writeFailureHistory.has(active) || settlement.kind === "return";
-    if (this.#localDelays.size >= MAX_LOCALLY_DELAYED && !mustWait) {
-      this.#reporter.localDelayLimit(MAX_LOCALLY_DELAYED, active);
-      return this.#beginSettling(active, settlement, cause, localDelayMs);
-    }
-    this.#startLocalDelay(active, { settlement, cause, delayMs: localDelayMs });
+    this.#startLocalDelay(active, { settlement, cause, delayMs: localDelayMs, isDefaultWait });
+    if (isDefaultWait) this.#owner.beginDefaultWait(active);
+  }
+
+  #retryInPlace(active: ActiveDelivery, decision: Decision, cause: SettleCause): void {
+    if (this.isShuttingDown && cause === "deferred") return this.#requeueDeferred(active);
+    const { settlement, localDelayMs } = decision;
+    this.inPlaceRetries.add(active, cause, localDelayMs, () => {
+      // The message blocks its partition as a requeued one would, which may become a stall.
+      this.loops.settled(active.message.messageId, { kind: "return" }, cause);
+      active.waitedMs += localDelayMs;
+      this.#runNextAttempt(active, settlement);
+    });
+  }
+
+  /** A worker that is ending cannot wait for a deferral, because that may repeat forever. */
+  #requeueDeferred(active: ActiveDelivery): void {
+    this.inPlaceRetries.remove(active);
+    if (active.state !== "deciding") active.moveTo("deciding");
+    this.#beginSettling(active, { kind: "return" }, "shutdown");
   }
 
   #startLocalDelay(active: ActiveDelivery, delay: Omit<LocalDelay, "sinceMs" | "timer">): void {
@@ -185,7 +218,9 @@ export class Settler implements SettleListener {
       return this.#endQueueFullWait(active, delay, delay.queueFullPlan, isCutShort);
     }
     active.waitedMs = isCutShort ? this.#env.clock.elapsed() - sinceMs : delayMs;
-    if (isCutShort) this.#reporter.delayCutByStop(delayMs, settlement, active);
+    if (isCutShort && !delay.isDefaultWait) {
+      this.#reporter.delayCutByStop(delayMs, settlement, active);
+    }
     this.#beginSettling(active, settlement, cause);
   }
 
@@ -223,8 +258,12 @@ export class Settler implements SettleListener {
       this.#beginSettling(active, { kind: "return" }, "writeFailed");
       return this.#reporter.warnOfNoRoomForRetry(active);
     }
-    // The next attempt is due, and runs in this worker. The event describes the failed attempt, so
-    // read its details before the count changes.
+    this.#runNextAttempt(active, settlement);
+  }
+
+  /** Runs the retry or release `settlement` in this worker, without telling the broker. */
+  #runNextAttempt(active: ActiveDelivery, settlement: Settlement): void {
+    // The event describes the failed attempt, so read its details before the count changes.
     const eventFields = active.eventFields();
     const { waitedMs } = active;
     if (settlement.kind === "retry") active.prepareLocalRetry(settlement.attempts);
@@ -236,19 +275,16 @@ export class Settler implements SettleListener {
   /**
    * Adds a settlement to the next batch, after notifying the failure listener if necessary.
    *
-   * @param skippedDelayMs A local delay that was skipped. If a full queue rejects the copy, the
-   *   next attempt waits this long after all.
    * @param tooLargeError The error of the write that this settlement replaces.
    */
   #beginSettling(
     active: ActiveDelivery,
     settlement: Settlement,
     cause: SettleCause,
-    skippedDelayMs: number = 0,
     tooLargeError?: unknown,
   ): void {
     const dueAtMs = settlement.kind === "retry" || settlement.kind === "release"
-      ? this.#env.clock.elapsed() + settlement.delayMs + skippedDelayMs
+      ? this.#env.clock.elapsed() + settlement.delayMs
       : undefined;
     active.moveTo("settling");
     this.pendingCount++;
@@ -365,7 +401,7 @@ export class Settler implements SettleListener {
     const { transport, options } = this.#env;
     const replacement = smallerSettlement(settlement, active.delivery, transport.policy, options);
     this.#reporter.warn("tooLarge", tooLargeText(error, replacement), active);
-    if (replacement !== undefined) this.#beginSettling(active, replacement, cause, 0, error);
+    if (replacement !== undefined) this.#beginSettling(active, replacement, cause, error);
     return replacement !== undefined;
   }
 
@@ -406,17 +442,22 @@ export class Settler implements SettleListener {
       this.#reporter.warnOfNoRoomForRetry(active);
     }
     const nowMs = this.#env.clock.elapsed();
-    const history = this.#writeFailureHistory.get(active) ?? { failures: 0, sinceMs: nowMs };
-    this.#writeFailureHistory.set(active, history);
+    const earlier = this.#writeFailureHistory.get(active);
+    const { failures = 0, sinceMs = nowMs } = earlier ?? {};
+    this.#writeFailureHistory.set(active, {
+      failures: failures + 1,
+      sinceMs,
+      error: wasAttempted ? asError(error) : earlier?.error,
+      isDeadLetter: settlement.kind === "deadLetter",
+    });
     this.blockedWrites.add(active);
-    if (wasAttempted) this.#lastWriteError = asError(error);
-    history.failures++;
-    const failed = { settlement, failures: history.failures, forMs: nowMs - history.sinceMs };
+    const crashesWorkers = active.outcome?.kind === "neverSettled";
+    const failed = { settlement, failures: failures + 1, forMs: nowMs - sinceMs, crashesWorkers };
     // The policy may repeat the write only if given `failed`. A shutdown has no time for that.
     const repeatFields = this.isShuttingDown ? {} : { failed };
     const decision = decideDelivery(active, { kind: "writeFailed", ...repeatFields }, this.#env);
-    const nextCause = decision.settlement === settlement ? cause : "writeFailed";
-    this.schedule(active, decision, nextCause);
+    const isLastResort = ["return", "leave"].includes(decision.settlement.kind);
+    this.schedule(active, decision, isLastResort ? "writeFailed" : cause);
     this.#env.wake();
   }
 }

@@ -12,33 +12,16 @@ import type { ResolvedOptions } from "../api/options.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
-/**
- * Returns the code and text of each warning to emit before the first message. Users must be told
- * when messages will be dropped, a delay is shortened, or Kafka has no retry topics.
- * Contract: K25, G56.
- *
- * @param isDeadLetterSet True if the user has explicitly turned dead-lettering on or off.
- */
+/** Returns the code and text of each warning to emit before the first message. Contract: G56. */
 export function startWarnings(
   env: Pick<DeliveryEnvironment, "router" | "options" | "transport">,
   queues: readonly string[],
-  isDeadLetterSet: boolean,
 ): readonly (readonly [WarningCode, string])[] {
   const { router, options, transport: { policy } } = env;
   const choices = choicesOf(policy);
   const warnings: [WarningCode, string][] = [];
   if (router.size === 0) {
     warnings.push(["noHandlers", "no handlers are registered, so every URN is treated as unknown"]);
-  }
-  // Service Bus (`keepsExhausted`) keeps failed messages in its own dead-letter sub-queue.
-  if (!isDeadLetterSet && !choices.keepsExhausted) {
-    const text = "deadLetter is not set: messages that fail permanently are dropped";
-    warnings.push(["deadLetterNotSet", text]);
-  }
-  if (policy.retry === "impossible" && options.maxAttempts > 1 && !options.companion) {
-    const hint = policy.retryHint === undefined ? "" : `; ${policy.retryHint}`;
-    const text = `'${policy.broker}' cannot retry a message with these settings${hint}`;
-    warnings.push(["retryImpossible", text]);
   }
   // A batch may use only a share of the time for which the broker lets a message go unsettled.
   const requestedBatchWaitMs = Math.max(...queues.map((queue) => router.maxWaitMs(queue)));

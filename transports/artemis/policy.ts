@@ -39,6 +39,8 @@ export function artemisPolicy(options: ArtemisPolicyOptions = {}): SettlementPol
     originalQueueOf: (queue: string) => ADDRESS_PREFIX.test(queue) ? "received" : undefined,
     retry: "possible",
     retryDelay: Object.freeze({ kind: scheduler ? "native" : "local" }),
+    // A scheduled copy needs the right to send, and a queue's filter can discard it.
+    defaultBackoff: "local",
     release: "unbounded", // A message that has no handler may be requeued any number of times.
     // The `off`, `optedOut` and `…Off` keys say what happens when there is no dead-letter queue.
     poison: Object.freeze({ deletable: true, off: "drop", optedOut: "drop" }),

@@ -18,8 +18,8 @@ export interface KafkaPolicyOptions {
 
 /**
  * Returns Kafka's settlement policy. A retry is written as a new record to a retry tier. Without
- * tiers the transport cannot write a retry: the failed record stays uncommitted and blocks its
- * partition, and is delivered again after a pause.
+ * tiers the transport cannot write a retry, so the worker runs a failed record's attempts itself,
+ * while the record stays uncommitted.
  *
  * @param options `tiers`: whether retry tiers are configured.
  * @returns The frozen policy.
@@ -33,11 +33,6 @@ export function kafkaPolicy(options: KafkaPolicyOptions): SettlementPolicy {
     // A dead letter names the queue that it was received from, not the envelope's `meta.queue`.
     originalQueue: "received",
     retry: options.tiers ? "possible" : "impossible",
-    ...(options.tiers ? {} : {
-      retryHint: "a retry needs a place to wait. Set 'retryTiersMs' (for example to " +
-        "DEFAULT_RETRY_TIERS_MS) to use retry topics, or give the client a 'companion' (a store " +
-        "alongside the broker). To turn retries off, set 'maxAttempts' to 1",
-    }),
     retryDelay: Object.freeze({
       kind: "tiers",
       // `attempts` includes the attempt that failed, but the tier depends on the count before it.

@@ -76,7 +76,17 @@ export type RetryDelay =
  */
 export type WriteFailedRule =
   /** Requeue the message (`return`), or make no call and leave it to the broker (`leave`). */
-  | { readonly kind: "return" | "leave"; readonly localDelayMs: number }
+  | {
+    readonly kind: "return" | "leave";
+    readonly localDelayMs: number;
+    /**
+     * If set, a message whose dead letter was refused is replaced by a copy with this delay, where
+     * a requeue would block its key. The rule's `kind` applies if that copy is refused too.
+     *
+     * @internal
+     */
+    readonly copyDelayMs?: number;
+  }
   /**
    * The worker keeps the delivery and repeats the write after `localDelayMs`. The wait doubles each
    * time, up to `maxLocalDelayMs`. The handler does not run again. Once `forMs` has elapsed, or
@@ -113,11 +123,25 @@ export interface SettlementPolicy {
   readonly originalQueue: "meta" | "received";
   /** Overrides `originalQueue` for one queue, unless it returns undefined. */
   originalQueueOf?(queue: string): "meta" | "received" | undefined;
-  /** `impossible` if the transport cannot retry at all, such as Kafka without retry tiers. */
+  /**
+   * `impossible` if the transport cannot retry at all, such as Kafka without retry tiers. The worker
+   * then keeps a failed message unsettled, and runs its further attempts itself.
+   */
   // Kafka without tiers refuses a retry, and writes nothing. Contract: K25.
   readonly retry: "possible" | "impossible";
-  /** A hint for warnings on how to enable retries, such as `set 'retryTiersMs'`. */
-  readonly retryHint?: string;
+  /**
+   * Changes the backoff that applies without `retry.baseMs`: `none` turns it off, and `local` spends
+   * it in the worker although the broker could delay the message.
+   *
+   * @internal
+   */
+  readonly defaultBackoff?: "none" | "local" | undefined;
+  /**
+   * True if the queues end with the process, so that a dead letter does not keep a pushed message.
+   *
+   * @internal
+   */
+  readonly isVolatile?: boolean | undefined;
   /** How a retry or a release is delayed. */
   // Every broker must honor a delay above 0. Contract: G47.
   readonly retryDelay: RetryDelay;

@@ -306,6 +306,12 @@ export interface Delivery {
   readonly undecodable?: boolean;
   /** In a snapshot subscription, what the broker stores with the message besides these fields. */
   readonly original?: Original | undefined;
+  /**
+   * Set by the transport if it wrote the dead letter to another queue than the settlement named.
+   *
+   * @internal
+   */
+  deadLetteredTo?: string;
 }
 
 /**

@@ -12,7 +12,7 @@ export function withLimitsOf<Connection, Handle>(
   driver: Driver<Connection, Handle>,
   { capabilities: { publishDelay, headers: hasHeaders }, policy, forCompanion = {} }: Transport,
 ): Driver<Connection, Handle> {
-  const { broker, retry, retryHint, retryDelay, release, writeFailed } = policy;
+  const { broker, retry, retryDelay, release } = policy;
   const { delayStepMs = 0, publishDelayOf, staysInPlace, ownCompanion } = forCompanion;
   // `from` is dropped too, because the message would inherit that delivery's headers.
   const withoutHeaders = ({ headers: _, from: _from, ...message }: Outgoing): Outgoing => message;
@@ -25,10 +25,7 @@ export function withLimitsOf<Connection, Handle>(
       retry,
       retryDelay,
       release,
-      // If the broker cannot retry, a failed message follows the `writeFailed` rule, which sets the
-      // delay before it is redelivered. So that rule is copied too.
-      ...(retry === "impossible" && { writeFailed }),
-      ...(retryHint && { retryHint }),
+      isVolatile: false, // A test expects the dead letters that the real broker would get.
     }),
     forCompanion: {
       // A companion is the store that supplements a broker, for instance with long delays. The

@@ -24,6 +24,8 @@ export function memoryPolicy(): SettlementPolicy {
     originalQueue: "meta",
     retry: "possible",
     retryDelay: Object.freeze({ kind: "native" }),
+    defaultBackoff: "none", // A unit test must not wait.
+    isVolatile: true,
     // A message without a handler may be released for another consumer any number of times.
     release: "unbounded",
     poison: Object.freeze({ deletable: true, off: "retry", optedOut: "retry" }),

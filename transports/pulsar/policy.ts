@@ -59,8 +59,13 @@ export function pulsarPolicy(options: PulsarPolicyOptions): SettlementPolicy {
     gatedOff: "drop",
     exhaustedOff: "drop",
     // If a retry copy or a dead letter cannot be published, requeue the original. It is redelivered
-    // after a second, which counts as an attempt on Shared and Key_Shared.
-    writeFailed: Object.freeze({ kind: "return", localDelayMs: 0 }),
+    // after a second, which counts as an attempt on Shared and Key_Shared. There, a message whose
+    // dead letter is refused would block its key forever, so a delayed copy replaces it.
+    writeFailed: Object.freeze({
+      kind: "return",
+      localDelayMs: 0,
+      ...(canDelay && { copyDelayMs: 30_000 }),
+    }),
     // A message that is requeued before its handler starts keeps its position and uses no attempt.
     returnsInPlace: true,
     // The most messages that the worker may prefetch.

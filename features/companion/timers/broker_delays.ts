@@ -45,11 +45,11 @@ export function canBrokerDelayPublish(
  */
 export function canBrokerDelayRetry(
   delayMs: number,
-  { settlement, requestedMs }: Decision,
+  { settlement, requestedMs, isInPlace }: Decision,
   { retryDelay }: SettlementPolicy,
   stepMs: number,
 ): boolean {
-  if (settlement.kind !== "retry" && settlement.kind !== "release") return false;
+  if (isInPlace || (settlement.kind !== "retry" && settlement.kind !== "release")) return false;
   // Leave a delay of 0 to the broker: with Kafka's retry tiers, the user then wants their delays.
   if (delayMs === 0 || (delayMs < MIN_TIMER_MS && retryDelay.kind === "local")) return true;
   // `requestedMs` is set only if a limit of the broker or the worker has shortened the delay.

@@ -65,6 +65,7 @@ export class Retries {
       deadLetterQueue: (queue, suffix) => policy.deadLetterQueue(queue, suffix),
       retry: "possible",
       retryDelay: { kind: "native" },
+      defaultBackoff: undefined,
       returnCounts: false,
     };
   }
@@ -93,13 +94,10 @@ export class Retries {
     const isCancelable = this.#shouldStayCancelable(active.delivery, settlement, byBroker);
     if (!this.#needsCopy(active, outcome, settlement, byBroker, isCancelable)) return byBroker;
     const copy = this.#createCopy(active, settlement);
-    const fallback = settlement.delayMs > 0 || isCancelable
-      ? this.#decideFallback(byBroker, decideBy)
-      : byBroker;
     // A copy without a delay can be published directly, so it does not depend on the store.
     const decision = settlement.delayMs > 0 && this.#calls.isDown
-      ? fallback
-      : { settlement: { ...settlement, instead: fallback } as TimedSettlement, localDelayMs: 0 };
+      ? byBroker
+      : { settlement: { ...settlement, instead: byBroker } as TimedSettlement, localDelayMs: 0 };
     if (isCancelable) this.#cancelableCopies.add(copy);
     if (decision !== byBroker) this.#plannedCopies.set(active.delivery, copy);
     return decision;
@@ -114,8 +112,7 @@ export class Retries {
     if (settlement.kind !== "retry" && settlement.kind !== "release") return undefined;
     const copy = this.#plannedCopies.get(delivery);
     if (copy === undefined) return undefined;
-    // If this write fails, the fallback needs the copy again, unless the broker can retry.
-    if (this.#brokerPolicy.retry === "possible") this.#plannedCopies.delete(delivery);
+    this.#plannedCopies.delete(delivery);
     return this.#writeCopy(delivery.queue, copy, settlement.delayMs);
   }
 
@@ -147,17 +144,6 @@ export class Retries {
     } catch (error) {
       return { status: "failed", error: asError(error) };
     }
-  }
-
-  /**
-   * Returns the fallback for when the timer cannot be stored. A broker that cannot retry (Kafka
-   * without tiers) would redeliver without counting the attempt. In that case the worker waits out
-   * the delay itself, and then publishes the copy.
-   */
-  #decideFallback(byBroker: Decision, decideBy: (policy: SettlementPolicy) => Decision): Decision {
-    if (this.#brokerPolicy.retry === "possible") return byBroker;
-    const local = decideBy({ ...this.#anyDelayPolicy, retryDelay: { kind: "local" } });
-    return { ...local, settlement: { ...local.settlement, instead: byBroker } as TimedSettlement };
   }
 
   /** A copy is routed by the URN in its body, so a message routed differently cannot be copied. */
@@ -193,8 +179,15 @@ export class Retries {
     // If this delivery is itself a copy, the broker's count (`floor`) has restarted from 0. While
     // it is below the body's count, a native retry would not raise the number of attempts.
     if (returnCounts && settlement.kind === "retry" && settlement.attempts > floor + 1) return true;
-    return isCancelable ||
-      !canBrokerDelayRetry(delayMs, byBroker, this.#brokerPolicy, this.#support.delayStepMs ?? 0);
+    if (isCancelable) return true;
+    // On Artemis, the default backoff must need no right to send, and pass no queue filter.
+    if (byBroker.isDefaultWait && this.#brokerPolicy.defaultBackoff === "local") return false;
+    return !canBrokerDelayRetry(
+      delayMs,
+      byBroker,
+      this.#brokerPolicy,
+      this.#support.delayStepMs ?? 0,
+    );
   }
 
   /**

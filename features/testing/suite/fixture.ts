@@ -121,14 +121,19 @@ export class Fixture {
     return transport;
   }
 
-  /** Creates a client for the test's queue, by default on a new transport. */
+  /**
+   * Creates a client for the test's queue, by default on a new transport. The suite tests the
+   * transport's own rules, so dead letters and the backoff are off unless a test sets them.
+   */
   createClient(options: BabelQueueOptions = {}, transport: Transport = this.transport()): Client {
     const eventRecorder = recorder();
     const bq = new BabelQueue(transport, {
       queue: this.queue,
       pollTimeoutMs: 200,
       onEvent: eventRecorder,
+      deadLetter: false,
       ...options,
+      retry: { baseMs: 0, ...options.retry },
     });
     this.#cleanups.push(() => bq.close());
     return { bq, events: eventRecorder };

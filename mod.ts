@@ -36,7 +36,7 @@
  * import { BabelQueue, memory } from "@bq/core";
  * import assert from "node:assert/strict";
  *
- * const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true });
+ * const bq = new BabelQueue(memory(), { queue: "orders" });
  * bq.handle("urn:babel:orders:created", (order) => {
  *   assert.equal(order.order_id, 1042);
  * });

@@ -109,7 +109,7 @@ export interface GdprOptions<Schemas = SchemaProvider>
  *   "urn:babel:users:created": { properties: { email: { "x-gdpr-sensitive": "contact" } } },
  * });
  * const cipher = new AesGcmCipher(crypto.getRandomValues(new Uint8Array(32)));
- * const bq = new BabelQueue(memory(), { deadLetter: true });
+ * const bq = new BabelQueue(memory());
  * bq.use(gdpr({ schemas, cipher }));
  *
  * const seen: unknown[] = [];

@@ -10,7 +10,6 @@
  * // Add this to the `imports` of the root module, and mark methods of providers with `@Handle`.
  * BabelQueueModule.forRoot({
  *   transport: () => redis("redis://localhost:6379"),
- *   deadLetter: true,
  *   worker: { concurrency: 10 },
  * });
  * ```

@@ -42,7 +42,7 @@ interface Lifecycle extends EdgeHooks {
  *
  * BabelQueueModule.forRootAsync({
  *   inject: ["REDIS_URL"],
- *   useFactory: (url: string) => ({ transport: () => redis(url), deadLetter: true, worker: true }),
+ *   useFactory: (url: string) => ({ transport: () => redis(url), worker: true }),
  * });
  * ```
  */

@@ -94,7 +94,7 @@ import { WorkerPool } from "./worker/worker_pool.ts";
  * import { BabelQueue, memory } from "@bq/core";
  * import assert from "node:assert/strict";
  *
- * const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true });
+ * const bq = new BabelQueue(memory(), { queue: "orders" });
  * const handled: unknown[] = [];
  * bq.handle("urn:babel:orders:created", (order, ctx) => {
  *   handled.push([order.order_id, ctx.attempt]);

@@ -34,7 +34,7 @@ const MAX_FORM_BYTES = 2 ** 20;
  * import { inspector } from "@bq/cli/inspector";
  * import assert from "node:assert/strict";
  *
- * const bq = new BabelQueue(memory(), { deadLetter: true });
+ * const bq = new BabelQueue(memory());
  * const handler = inspector(bq, { basePath: "/admin/queues", authorize: () => false });
  * const response = await handler(new Request("http://localhost/admin/queues/"));
  * assert.equal(response.status, 403);

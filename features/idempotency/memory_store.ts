@@ -47,7 +47,7 @@ const MAX_SKIPPED_CLAIMS = 100;
  * import { idempotent, InMemoryStore } from "@bq/core/idempotency";
  * import assert from "node:assert/strict";
  *
- * const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true });
+ * const bq = new BabelQueue(memory(), { queue: "orders" });
  * bq.use(idempotent(new InMemoryStore(), { ttlMs: 86_400_000 }));
  * let runs = 0;
  * bq.handle("urn:babel:orders:created", () => void runs++);

@@ -51,7 +51,7 @@ export const CLAIMING_STORE_METHODS: readonly string[] = [
  * import assert from "node:assert/strict";
  *
  * const duplicates: string[] = [];
- * const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true });
+ * const bq = new BabelQueue(memory(), { queue: "orders" });
  * bq.use(idempotent(new InMemoryStore(), {
  *   ttlMs: 7 * 86_400_000,
  *   onDuplicate: (ctx) => void duplicates.push(ctx.messageId),

@@ -76,7 +76,7 @@ interface Services {
  * import { Jobs } from "@bq/core/jobs";
  * import assert from "node:assert/strict";
  *
- * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+ * const bq = new BabelQueue(memory(), { companion: true });
  * const jobs = new Jobs(bq);
  * jobs.handle("urn:babel:photos:resize", ({ name }) => `small-${name}`);
  * jobs.handle("urn:babel:albums:zip", async (_, ctx) => (await ctx.parts()).map((part) => part.result));
@@ -158,7 +158,7 @@ export class Jobs {
    * import { Jobs } from "@bq/core/jobs";
    * import assert from "node:assert/strict";
    *
-   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const bq = new BabelQueue(memory(), { companion: true });
    * const jobs = new Jobs(bq);
    * jobs.handle<{ user: number }>("urn:babel:users:export", ({ user }, ctx) => {
    *   ctx.progress({ percent: 50 });
@@ -252,7 +252,7 @@ export class Jobs {
    * import { Jobs } from "@bq/core/jobs";
    * import assert from "node:assert/strict";
    *
-   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const bq = new BabelQueue(memory(), { companion: true });
    * const jobs = new Jobs(bq);
    * await jobs.publish("urn:babel:users:export", { user: 7 }, { messageId: "export-7" });
    * await jobs.publish("urn:babel:users:export", { user: 7 }, { messageId: "export-7" });
@@ -306,7 +306,7 @@ export class Jobs {
    * import { Jobs } from "@bq/core/jobs";
    * import assert from "node:assert/strict";
    *
-   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const bq = new BabelQueue(memory(), { companion: true });
    * const jobs = new Jobs(bq);
    * const id = await jobs.publish("urn:babel:users:export", { user: 7 });
    * const status = await jobs.status(id);
@@ -334,7 +334,7 @@ export class Jobs {
    * import { Jobs } from "@bq/core/jobs";
    * import assert from "node:assert/strict";
    *
-   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const bq = new BabelQueue(memory(), { companion: true });
    * const jobs = new Jobs(bq);
    * const after = ["a.jpg", "b.jpg"].map((name) => ({
    *   message: "urn:babel:photos:resize",
@@ -375,7 +375,7 @@ export class Jobs {
    * import { BabelQueue, memory } from "@bq/core";
    * import { Jobs } from "@bq/core/jobs";
    *
-   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const bq = new BabelQueue(memory(), { companion: true });
    * const jobs = new Jobs(bq);
    * jobs.handle("urn:babel:users:export", (_, ctx) => ctx.progress({ percent: 100 }));
    * const running = bq.run();
@@ -426,7 +426,7 @@ export class Jobs {
    * import { Jobs } from "@bq/core/jobs";
    * import assert from "node:assert/strict";
    *
-   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const bq = new BabelQueue(memory(), { companion: true });
    * const jobs = new Jobs(bq);
    * jobs.handle("urn:babel:users:export", ({ user }) => `/files/${user}.csv`);
    * const running = bq.run();
@@ -471,7 +471,7 @@ export class Jobs {
    * import { Jobs } from "@bq/core/jobs";
    * import assert from "node:assert/strict";
    *
-   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const bq = new BabelQueue(memory(), { companion: true });
    * const jobs = new Jobs(bq);
    * const id = await jobs.publish("urn:babel:users:export", { user: 7 });
    * assert.equal(await jobs.cancel(id), true);
@@ -500,7 +500,7 @@ export class Jobs {
    * import { Jobs } from "@bq/core/jobs";
    * import assert from "node:assert/strict";
    *
-   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const bq = new BabelQueue(memory(), { companion: true });
    * const jobs = new Jobs(bq);
    * jobs.handle("urn:babel:users:export", () => "ada@example.com");
    * const id = await jobs.publish("urn:babel:users:export", { user: 7 });

@@ -9,7 +9,7 @@
  * import { Jobs } from "@bq/core/jobs";
  * import assert from "node:assert/strict";
  *
- * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+ * const bq = new BabelQueue(memory(), { companion: true });
  * const jobs = new Jobs(bq);
  * jobs.handle("urn:babel:users:export", ({ user }) => ({ url: `/exports/${user}.zip` }));
  * const id = await jobs.publish("urn:babel:users:export", { user: 7 });

@@ -63,7 +63,7 @@ const CONNECT_ROUND_MS = 25_000;
  * import { BabelQueue, memory } from "@bq/core";
  * import { runWorker } from "@bq/core/process";
  *
- * const bq = new BabelQueue(memory(), { deadLetter: true });
+ * const bq = new BabelQueue(memory());
  * bq.handle("urn:babel:mail:send", ({ to }) => console.log(`Mail to ${to}`));
  * await bq.publish("urn:babel:mail:send", { to: "ada@example.com" });
  * // A service omits `signal`, and passes `probes: { port: 9464 }`.

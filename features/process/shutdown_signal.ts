@@ -43,7 +43,7 @@ export const DUPLICATE_SIGNAL_MS = 500;
  * import { BabelQueue, memory } from "@bq/core";
  * import { shutdownSignal } from "@bq/core/process";
  *
- * const bq = new BabelQueue(memory(), { deadLetter: true });
+ * const bq = new BabelQueue(memory());
  * bq.handle("urn:babel:orders:created", () => {});
  * const { stop, force, dispose } = shutdownSignal();
  * const running = bq.run({ signal: stop, forceSignal: force });

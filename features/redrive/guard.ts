@@ -44,7 +44,7 @@ export interface ReplayGuardOptions {
  * import assert from "node:assert/strict";
  *
  * const keys = { k1: crypto.getRandomValues(new Uint8Array(32)) };
- * const bq = new BabelQueue(memory(), { deadLetter: true });
+ * const bq = new BabelQueue(memory());
  * bq.use(replayGuard({ policy: "require", keys }));
  * let mails = 0;
  * bq.handle("urn:babel:mail:send", (_, ctx) => ctx.effect(() => mails++));

@@ -55,7 +55,7 @@ export interface DrainOptions {
  * import { drain } from "@bq/core/testing";
  * import assert from "node:assert/strict";
  *
- * const bq = new BabelQueue(memory(), { maxAttempts: 1, deadLetter: true });
+ * const bq = new BabelQueue(memory(), { maxAttempts: 1 });
  * bq.handle("urn:babel:orders:created", (data) => {
  *   assert.equal(data.order_id, 1042);
  * });

@@ -45,7 +45,7 @@ interface Sleeper {
  * import assert from "node:assert/strict";
  *
  * const clock = fakeClock();
- * const bq = new BabelQueue(memory(), { clock, deadLetter: true });
+ * const bq = new BabelQueue(memory(), { clock });
  * let handled = 0;
  * bq.handle("urn:babel:orders:remind", () => {
  *   handled += 1;

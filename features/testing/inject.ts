@@ -46,7 +46,7 @@ export interface InjectOptions {
  * import assert from "node:assert/strict";
  *
  * const seen = recorder();
- * const bq = new BabelQueue(memory(), { queue: "orders", onEvent: seen, deadLetter: true });
+ * const bq = new BabelQueue(memory(), { queue: "orders", onEvent: seen });
  * await inject(bq, "orders", "not json");
  * await bq.consume({ waitMs: 0 });
  * await bq.close();

@@ -59,7 +59,7 @@ export interface Recorder {
  * import assert from "node:assert/strict";
  *
  * const seen = recorder();
- * const bq = new BabelQueue(memory(), { onEvent: seen, maxAttempts: 2, deadLetter: true });
+ * const bq = new BabelQueue(memory(), { onEvent: seen, maxAttempts: 2 });
  * bq.handle("urn:babel:orders:created", () => {
  *   throw new Error("no stock");
  * });

@@ -73,7 +73,7 @@ export type DataOf<Message extends { readonly schema: object }> = Message extend
  *
  * const OrderCreated = defineMessage("urn:babel:orders:created", z.object({ order_id: z.number() }));
  *
- * const bq = new BabelQueue(memory(), { deadLetter: true });
+ * const bq = new BabelQueue(memory());
  * const seen: number[] = [];
  * bq.handle(OrderCreated, (order) => {
  *   seen.push(order.order_id);

@@ -16,7 +16,7 @@ import { MemoryQueue } from "./queue.ts";
  *
  * const store = new MemoryStore();
  * const producer = new BabelQueue(memory({ store }));
- * const worker = new BabelQueue(memory({ store }), { deadLetter: true });
+ * const worker = new BabelQueue(memory({ store }));
  *
  * const seen: unknown[] = [];
  * worker.handle("urn:babel:orders:created", (data) => {

@@ -66,7 +66,7 @@ const CAPABILITIES: Capabilities = /* @__PURE__ */ Object.freeze({
  * import { BabelQueue, memory } from "@bq/core";
  * import assert from "node:assert/strict";
  *
- * const bq = new BabelQueue(memory(), { deadLetter: true });
+ * const bq = new BabelQueue(memory());
  * const seen: unknown[] = [];
  * bq.handle("urn:babel:orders:created", (data) => {
  *   seen.push(data);

@@ -70,7 +70,7 @@ const OPTION_CHECKS = {
  * import { planRetryJobs } from "@bq/core/operations";
  * import assert from "node:assert/strict";
  *
- * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true, maxAttempts: 1 });
+ * const bq = new BabelQueue(memory(), { companion: true, maxAttempts: 1 });
  * const jobs = new Jobs(bq).handle("urn:babel:mail:send", () => Promise.reject(new Error("down")));
  * const id = await jobs.publish("urn:babel:mail:send", {});
  * await bq.consume({ waitMs: 0 });

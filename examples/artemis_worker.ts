@@ -17,8 +17,6 @@ const bq = new BabelQueue(artemis(url), {
   queue,
   // Keep this below the broker's `max-delivery-attempts`, which is 10 by default.
   maxAttempts: 5,
-  deadLetter: true,
-  retry: { baseMs: 1_000, multiplier: 2, maxMs: 60_000 },
 });
 
 bq.handle("urn:babel:orders:created", (order, ctx) => {

@@ -12,7 +12,7 @@ import { registryFiles } from "@bq/core/schema";
 import { z } from "zod";
 import { OrdersCreated } from "./contracts/contracts.ts";
 
-const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true });
+const bq = new BabelQueue(memory(), { queue: "orders" });
 
 bq.handle(OrdersCreated, (order) => {
   // The type of `order` comes from the schema, in which `items` and `quantity` are optional.

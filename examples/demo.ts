@@ -12,7 +12,6 @@ import { BabelQueue, memory } from "@bq/core";
 const bq = new BabelQueue(memory(), {
   queue: "orders",
   maxAttempts: 3,
-  deadLetter: true,
   onEvent(event) {
     if (event.type === "retried") {
       console.log(`  retried: attempt ${event.attempt} of ${event.urn} failed`);

@@ -14,7 +14,6 @@ import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 const store = new InMemoryStore();
 const bq = new BabelQueue(memory(), {
   queue: "orders",
-  deadLetter: true,
   onEvent(event) {
     if (event.type === "deferred") console.log("deferred: another worker has the message");
   },

@@ -15,8 +15,9 @@ import { runWorker } from "@bq/core/process";
 import { kafka } from "@bq/kafka";
 
 const [url = "kafka://localhost:9092", queue = "orders"] = process.argv.slice(2);
+// These short tiers show a retry quickly. In a real service, use `DEFAULT_RETRY_TIERS_MS`.
 const transport = kafka({ url, retryTiersMs: [1_000, 5_000] });
-const bq = new BabelQueue(transport, { queue, maxAttempts: 5, deadLetter: true });
+const bq = new BabelQueue(transport, { queue, maxAttempts: 5 });
 
 for (const { message } of await checkTopics()) console.log(`check: ${message}`);
 

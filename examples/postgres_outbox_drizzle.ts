@@ -27,7 +27,7 @@ const db = drizzle({ client });
 await client`DROP TABLE IF EXISTS orders, babelqueue_outbox`;
 await client`CREATE TABLE orders (id SERIAL PRIMARY KEY, customer TEXT NOT NULL)`;
 
-const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true, onEvent: () => {} });
+const bq = new BabelQueue(memory(), { queue: "orders", onEvent: () => {} });
 const store = postgresStore(client);
 await store.migrate();
 const outbox = new Outbox(bq, store);

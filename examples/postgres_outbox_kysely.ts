@@ -28,7 +28,7 @@ await pool.query("CREATE TABLE orders (id SERIAL PRIMARY KEY, customer TEXT NOT 
 // In a real service, run these statements in a migration.
 for (const statement of outboxSchema("postgres")) await pool.query(statement);
 
-const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true, onEvent: () => {} });
+const bq = new BabelQueue(memory(), { queue: "orders", onEvent: () => {} });
 // Pass the pool itself, so that a commit can wake the relay through PostgreSQL's `NOTIFY`. With
 // `kyselyRunner(db, sql)`, the relay would only poll, once a second.
 const store = postgresStore(pool);

@@ -14,12 +14,8 @@ import { runWorker } from "@bq/core/process";
 import { pulsar } from "@bq/pulsar";
 
 const [url = "ws://localhost:8080", queue = "orders"] = process.argv.slice(2);
-const bq = new BabelQueue(pulsar({ url, subscriptionType: "KeyShared" }), {
-  queue,
-  deadLetter: true,
-  // A retry is published as a copy that the broker delays, so it survives if this process exits.
-  retry: { baseMs: 500 },
-});
+// A retry is published as a copy that the broker delays, so it survives if this process exits.
+const bq = new BabelQueue(pulsar({ url, subscriptionType: "KeyShared" }), { queue });
 
 bq.handle("urn:babel:orders:created", ({ order_id }, { attempt }) => {
   if (order_id === 1042 && attempt === 1) throw new Error("this one fails once, to show a retry");

@@ -12,13 +12,10 @@ import { runWorker } from "@bq/core/process";
 import { rabbitmq } from "@bq/rabbitmq";
 
 const [url = "amqp://localhost", queue = "orders"] = process.argv.slice(2);
+// Retries wait in delay queues on the broker, so none is lost if the worker stops.
 const bq = new BabelQueue(rabbitmq(url), {
   queue,
   maxAttempts: 5,
-  deadLetter: true,
-  // Retries wait in delay queues on the broker, so none is lost if the worker stops. Those queues
-  // have fixed delays, so the backoff is rounded up to 1, 2, 5, 10 … seconds.
-  retry: { baseMs: 1_000, multiplier: 2, maxMs: 60_000 },
 });
 
 let failures = 0;

@@ -18,7 +18,6 @@ const [url = "redis://localhost:6379/0?laravel=1", queue = "orders", threadCount
 
 const bq = new BabelQueue(redis(url), {
   queue,
-  deadLetter: true,
   // Laravel's own jobs have no handler here, so put them back on the queue.
   onUnknownUrn: "release",
   unknownUrnReleaseDelayMs: 5_000,

@@ -15,11 +15,9 @@ const [url = "redis://localhost:6379/0?laravel=1", queue = "orders"] = process.a
 const bq = new BabelQueue(redis(url), {
   queue,
   maxAttempts: 5,
-  deadLetter: true,
   // Laravel's own jobs have no handler here, so put them back on the queue.
   onUnknownUrn: "release",
   unknownUrnReleaseDelayMs: 5_000,
-  retry: { baseMs: 1_000, multiplier: 2, maxMs: 60_000 },
 });
 
 bq.handle("urn:babel:orders:created", (order, ctx) => {

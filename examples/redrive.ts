@@ -18,7 +18,6 @@ const keys = { k1: crypto.getRandomValues(new Uint8Array(32)) };
 const bq = new BabelQueue(memory(), {
   queue: "orders",
   maxAttempts: 1,
-  deadLetter: true,
   onEvent(event) {
     if (event.type === "deadLettered") console.log(`moved to '${event.deadLetterQueue}'`);
     if (event.type === "replayVerified") console.log(`replay, signed with '${event.keyId}'`);

@@ -24,7 +24,6 @@ const URN = "urn:babel:orders:created";
 
 const bq = new BabelQueue(memory(), {
   queue: "orders",
-  deadLetter: true,
   maxAttempts: 1,
   onEvent(event) {
     if (event.type === "failed") console.log(`failed: ${(event.error as Error).message}`);

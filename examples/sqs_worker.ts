@@ -14,13 +14,9 @@ import { sqs } from "@bq/sqs";
 const [endpoint = "http://localhost:9324", queue = "orders"] = process.argv.slice(2);
 const credentials = { accessKeyId: "local", secretAccessKey: "local" };
 
+// A retry changes the message's visibility timeout, so the delay survives if this process exits.
 // On AWS, also set `pollTimeoutMs: 20_000`, because SQS charges for each poll.
-const bq = new BabelQueue(sqs({ url: "sqs://us-east-1", endpoint, credentials }), {
-  queue,
-  deadLetter: true,
-  // A retry changes the message's visibility timeout, so the delay survives if this process exits.
-  retry: { baseMs: 1_000, multiplier: 2 },
-});
+const bq = new BabelQueue(sqs({ url: "sqs://us-east-1", endpoint, credentials }), { queue });
 
 bq.handle("urn:babel:orders:created", ({ order_id }, { attempt }) => {
   if (order_id === 1042 && attempt === 1) throw new Error("this order fails once, to show a retry");

@@ -23,7 +23,7 @@ const processor = new SimpleSpanProcessor(exporter);
 trace.setGlobalTracerProvider(new BasicTracerProvider({ spanProcessors: [processor] }));
 context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
 
-const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true, onEvent: () => {} });
+const bq = new BabelQueue(memory(), { queue: "orders", onEvent: () => {} });
 bq.use(otel({ contract: "1.9", detail: "all" }));
 
 bq.handle("urn:babel:orders:created", async (order, ctx) => {

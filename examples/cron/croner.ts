@@ -18,7 +18,7 @@ const [url = "redis://localhost:6379/0", queue = "reports"] = process.argv.slice
 
 // The schedule's next tick waits in the _companion_, a store that `companion: true` puts on the
 // same Redis. All instances share that store, so only one of them publishes each tick.
-const bq = new BabelQueue(redis(url), { queue, deadLetter: true, companion: true });
+const bq = new BabelQueue(redis(url), { queue, companion: true });
 bq.handle(REPORT, (_, { messageId }) => console.log(`sent the report ${messageId}`));
 const everySecond = new Cron("* * * * * *", { timezone: "Europe/Berlin" });
 await bq.schedule(queue, everySecond, REPORT, {}, { overlap: "skip" });

@@ -28,7 +28,7 @@ app.use(async (c, next) => {
   const { REDIS_URL: url, REDIS_TOKEN: token } = env<Env>(c);
   const bq = new BabelQueue(redisHttp({ url, credentials: { token } }), {
     queue: "orders",
-    deadLetter: true,
+    deadLetter: true, // Otherwise a message that fails for good is handed back to its sender.
   });
   bq.handle("urn:babel:orders:paid", async ({ order_id }, ctx) => {
     await ctx.publish("urn:babel:orders:ship", { order_id }, { queue: "shipping" });

@@ -33,7 +33,7 @@ const PAGE = `<!doctype html>
 
 // In a real service, use `redis(url)` instead of `memory()`, and run the handler in its own
 // process with `runWorker`.
-export const bq: BabelQueue = new BabelQueue(memory(), { companion: true, deadLetter: true });
+export const bq: BabelQueue = new BabelQueue(memory(), { companion: true });
 const jobs = new Jobs(bq);
 
 jobs.handle<{ user: number }>(EXPORT, async ({ user }, ctx) => {

@@ -50,8 +50,6 @@ class Orders {
       // In a real service, use a broker's transport, such as `redis(url)`.
       transport: () => memory(),
       queue: "orders",
-      deadLetter: true,
-      retry: { baseMs: 1_000 },
       worker: { concurrency: 10 },
     }),
   ],

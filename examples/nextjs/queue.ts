@@ -34,8 +34,6 @@ function createClient(): Client {
   const bq = new BabelQueue(redis(env.BQ_URL ?? "redis://localhost:6379/0"), {
     queue: "reports",
     companion: true,
-    deadLetter: true,
-    retry: { baseMs: 1_000 },
   });
   bq.use(gdpr({ schemas, cipher: new AesGcmCipher(env.QUEUE_KEY) }));
   return { bq, jobs: new Jobs(bq) };

@@ -69,7 +69,6 @@ export async function createShop(options: ShopOptions): Promise<Shop> {
     concurrency: { max: 10, perKey: 1, key: ({ data }) => data.id }, // One at a time per order.
     maxAttempts: 5,
     retry: { baseMs: 1_000, multiplier: 4 },
-    deadLetter: true,
     companion: sqlCompanion(options.companionDb), // Stores the reminders until they are due.
     ...options.client,
   });

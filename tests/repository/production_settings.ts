@@ -16,10 +16,7 @@ assert.ok(
   "production.md has no settings for the client or for jobs",
 );
 
-/**
- * A sample keeps its queue and the options that it teaches, but not the `deadLetter` and `retry`
- * that every guide starts with.
- */
+/** A sample keeps its queue and the options that it teaches, except `deadLetter` and `retry`. */
 const FACTORIES = `
 function productionBabelQueue(BabelQueue, transport, { deadLetter, retry, ...own } = {}) {
   const { queue, ...recommended } = ${clientSettings};

@@ -63,8 +63,6 @@ const CLIENT = `${PRELUDE}
 const bq = new core.BabelQueue(transport, {
   companion: true,
   concurrency: 10,
-  deadLetter: true,
-  retry: { baseMs: 1_000 },
 });
 `;
 

@@ -24,9 +24,9 @@ const ignore = await absentRedis({ own: true }) || await absentSql("postgres", {
 /** The number of messages that show that a program is working. */
 const BATCH = 10;
 const GAP_MS = 20;
-/** Long enough for a worker without `retry` to use all its attempts. */
+/** Long enough for a worker that retries immediately to use all its attempts. */
 const SHORT_OUTAGE_MS = 500;
-/** Longer than three attempts with the recipes' `retry`, which waits at most 1 s and then 2 s. */
+/** Longer than the default wait before the second attempt, so that attempt fails too. */
 const LONG_OUTAGE_MS = 4_000;
 
 /** One deployment under traffic. */

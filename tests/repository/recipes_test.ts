@@ -219,25 +219,20 @@ for (
     },
   ]
 ) {
-  test(`the ${name} recipe retries a failure after a delay, and keeps a rejected message`, () => {
+  test(`the ${name} recipe retries a failure, and keeps a rejected message`, () => {
     // The namespace avoids a clash with the recipe's own imports.
     const program = `
       import * as core from "@bq/core";
       ${setup}
       bq.handle("urn:babel:test:reject", () => { throw new core.NonRetriableError("no"); });
       bq.handle("urn:babel:test:fail", () => { throw new Error("not now"); });
-      let delayMs;
-      bq.use({
-        name: "spy",
-        event: (event) => void (event.type === "retried" && (delayMs ??= event.delayMs)),
-      });
       await bq.publish("urn:babel:test:reject", { tenant: "ada" });
       await bq.publish("urn:babel:test:fail", { tenant: "ada" });
-      await bq.consume({ waitMs: 0, maxMessages: 2 });
+      const { retried } = await bq.consume({ waitMs: 0, maxMessages: 2 });
       const { ready } = await bq.size("default.dlq");
-      console.log(JSON.stringify({ deadLetters: ready, isRetryDelayed: delayMs > 0 }));
+      console.log(JSON.stringify({ deadLetters: ready, retried }));
       await bq.close();`;
-    return assertPrints(program, { deadLetters: 1, isRetryDelayed: true });
+    return assertPrints(program, { deadLetters: 1, retried: 1 });
   });
 }
 

@@ -17,8 +17,6 @@ import { type Order, PACK, QUEUE } from "./order.ts";
 const bq = new BabelQueue(redis(process.argv[2] ?? "redis://localhost:6379"), {
   queue: QUEUE,
   companion: true,
-  deadLetter: true,
-  retry: { baseMs: 1_000 },
 });
 
 new Jobs(bq).handle<Order>(PACK, async ({ quantity }, ctx) => {

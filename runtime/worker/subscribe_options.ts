@@ -34,6 +34,7 @@ export function buildSubscribeOptions(
     ...(byKey?.perKey === 1 && { ordersKeys: true }),
     ...(byKey?.fair && { fair: true }),
     ...((byKey || breaker || rateLimits.length > 0 || batchSize > 1) && { mayWait: true }),
+    ...(env.mode.endsWithQueue && { untilEmpty: true }),
     // Every worker sets this. Unlike `ordersKeys`, it does not request ordering.
     keepsOrder: true,
   };

@@ -7,7 +7,7 @@
  * import { BabelQueue } from "@bq/core";
  * import { artemis } from "@bq/artemis";
  *
- * const bq = new BabelQueue(artemis("artemis://localhost:5672"), { queue: "orders", deadLetter: true });
+ * const bq = new BabelQueue(artemis("artemis://localhost:5672"), { queue: "orders" });
  * bq.handle("urn:babel:orders:created", (order, ctx) => {
  *   console.log(`order ${order.order_id}, attempt ${ctx.attempt}`);
  * });

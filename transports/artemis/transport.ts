@@ -97,7 +97,7 @@ export interface ArtemisTransport extends Transport {
  * import { artemis } from "@bq/artemis";
  *
  * const transport = artemis("artemis://localhost:5672");
- * const bq = new BabelQueue(transport, { queue: "orders", deadLetter: true });
+ * const bq = new BabelQueue(transport, { queue: "orders" });
  * bq.handle("urn:babel:orders:created", (order) => console.log(order.order_id));
  * await bq.run({ concurrency: 10 });
  * ```

@@ -276,6 +276,13 @@ export interface KafkaClient {
   /** Returns the partition count of each topic. Topics that do not exist are left out. */
   partitions(topics: readonly string[]): Promise<ReadonlyMap<string, number>>;
   /**
+   * Returns the replication factor of an existing topic. Without this method, a dead-letter topic
+   * that a worker creates gets the broker's default.
+   *
+   * @internal
+   */
+  replicas?(topic: string): Promise<number | undefined>;
+  /**
    * Returns the offset range of each partition of a topic. Rejects if a partition has no leader,
    * unless `skipLeaderless` is set.
    */

@@ -137,14 +137,12 @@ export interface BrokerOptions extends GroupOptions {
   // A queue's topic is the prefix followed by the queue's name. Contract: K3.
   readonly prefix?: string;
   /**
-   * The delay of each retry tier `<topic>.retry.<n>`, in milliseconds. Without tiers, retries and
-   * delays need a `companion`, an external store in which messages wait. The delays must increase,
+   * The delay of each retry tier `<topic>.retry.<n>`, in milliseconds. The delays must increase,
    * and must be the same in every program that uses the topics.
    *
-   * Without a companion, a publish whose delay is longer than every tier is rejected. With a
-   * companion and no tiers, a retry waits in the worker while the companion is down. With neither,
-   * a failed record is redelivered every second. Those attempts are not counted, so the worker
-   * gives up only on a `NonRetriableError` or with `maxAttempts: 1`.
+   * Without a `companion`, an external store in which messages wait, a publish whose delay is longer
+   * than every tier is rejected. Without tiers, a retry waits in the companion. If there is none, or
+   * it is down, the retry waits in the worker, and the later records of its partition wait too.
    *
    * @default {[]}
    */

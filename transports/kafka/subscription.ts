@@ -50,6 +50,7 @@ import {
   withOriginal,
 } from "@bq/core/transport";
 import { setImmediate as yieldToEventLoop } from "node:timers/promises";
+import type { DeadLetterTopics } from "./admin/dead_letter_topics.ts";
 import { fetchUnreadEnds } from "./groups/unread.ts";
 import { CLIENT_ID, type IncomingRecord } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
@@ -77,7 +78,7 @@ import { Snapshot } from "./groups/snapshot.ts";
 import { addressed, type Addressee, copyForHeaderOf, isForAnother } from "./tiers/copy_for.ts";
 import type { Reinjections } from "./tiers/reinjector.ts";
 
-/** How long a receive with a `waitMs` of 0 may still wait for records that are known to exist. */
+/** How long a receive that catches up may wait beyond `waitMs`, for records known to exist. */
 const CATCH_UP_TIMEOUT_MS = 15_000;
 /** The polling interval while waiting for fetches to catch up, or for deliveries to be settled. */
 const POLL_INTERVAL_MS = 50;
@@ -110,6 +111,7 @@ export interface SourceSetup {
   readonly context: TransportContext;
   readonly connection: BrokerConnection;
   readonly publisher: Publisher;
+  readonly deadLetterTopics: DeadLetterTopics;
   /** Moves due retries from the retry topics back to their queue. Absent without retry topics. */
   readonly reinjections: Reinjections | undefined;
   /** The sources that have started and are not closed. */
@@ -150,7 +152,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
   readonly #commitWindow: number;
   /** Decides when a snapshot subscription ends. Other subscriptions have none. */
   #snapshot: Snapshot | undefined;
-  /** The end offset of each partition at the first receive with a `waitMs` of 0. */
+  /** The end offset of each partition at the first receive that had to catch up. */
   #catchUpOffsets: Promise<ReadonlyMap<number, bigint>> | undefined;
   /** The promise of `#prepareForJoin`, kept until the join completes. It suspends delivery. */
   #joinPreparation: Promise<void> | undefined;
@@ -282,7 +284,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
 
   /**
    * Returns up to `max` deliveries, and rejoins the group first if necessary. With a `waitMs` of 0,
-   * it still waits for the fetches to catch up, so that a non-empty topic does not appear empty.
+   * or for a worker that stops at an empty topic, it also waits for the fetches to catch up, so
+   * that a non-empty topic does not appear empty.
    */
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { clock } = this.#setup.context;
@@ -293,6 +296,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       this.#deliveredSinceYield = 0;
       await yieldToEventLoop();
     }
+    const mustCatchUp = waitMs <= 0 || this.#book.options.untilEmpty === true;
     let deadlineMs: number | undefined;
     while (!stopped.aborted) {
       if (!membership.joined) {
@@ -306,8 +310,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
       if (this.#snapshot?.appearsDone && await this.#snapshot.confirmEnd()) return [];
       deadlineMs ??= clock.elapsed() + waitMs;
       const remainingMs = deadlineMs - clock.elapsed();
-      // A `waitMs` of 0 is overrun while catching up, so `-remainingMs` is the time spent on that.
-      const skipsCatchUp = waitMs > 0 || -remainingMs > CATCH_UP_TIMEOUT_MS;
+      // `waitMs` is overrun while catching up, so `-remainingMs` is the time spent on that.
+      const skipsCatchUp = !mustCatchUp || -remainingMs > CATCH_UP_TIMEOUT_MS;
       if (remainingMs > 0) {
         await (this.#snapshot ? this.#snapshot.wait(remainingMs) : this.#waiters.wait(remainingMs));
       } else if (skipsCatchUp || !await this.#isCatchingUp()) {
@@ -546,7 +550,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
     entry: BookEntry<ReceivedBatch>,
     settlement: ReplacingSettlement,
   ): Promise<SettleResult> {
-    const { context: { clock }, publisher, options: { prefix, tiersMs } } = this.#setup;
+    const { context: { clock }, publisher, deadLetterTopics, options } = this.#setup;
+    const { prefix, tiersMs } = options;
     const originalRecord = entry.handle.records[0]!;
     const targetQueue = settlement.kind === "retry" ? this.queue : settlement.queue;
     const copyContext = { topic: this.#groupAndTopic.topic, tiersMs, nowMs: clock.now() };
@@ -562,7 +567,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
           copyContext,
           copyForHeaderOf(this.#groupAndTopic),
         );
-      return publisher.publish(targetQueue, [record], signal, /* isCopy */ true);
+      const publish = () => publisher.publish(targetQueue, [record], signal, /* isCopy */ true);
+      return settlement.kind === "retry"
+        ? publish()
+        : deadLetterTopics.write(record.topic, copyContext.topic, signal, publish);
     });
     return isStillOwned ? await this.#acknowledge(entry.handle) : "expired";
   }

@@ -33,6 +33,7 @@ import {
 import { assertTopic, checkTopicsWith, countQueue, type TopicFinding } from "./admin/admin.ts";
 import type { IncomingRecord, KafkaReader } from "./client.ts";
 import { adaptClient, BrokerConnection } from "./connection.ts";
+import { DeadLetterTopics } from "./admin/dead_letter_topics.ts";
 import { diagnose } from "./admin/diagnose.ts";
 import { isProducerStartFailure, toConnectionError, whenReady } from "./errors.ts";
 import type { ReceivedBatch } from "./groups/partition_state.ts";
@@ -100,7 +101,7 @@ export interface KafkaTransport extends Transport {
  *   url: "kafka://localhost:9092",
  *   retryTiersMs: DEFAULT_RETRY_TIERS_MS,
  * });
- * const bq = new BabelQueue(transport, { queue: "orders", maxAttempts: 5, deadLetter: true });
+ * const bq = new BabelQueue(transport, { queue: "orders", maxAttempts: 5 });
  * bq.handle("urn:babel:orders:created", (order) => console.log(order.order_id));
  * await bq.run({ concurrency: 6 });
  * ```
@@ -211,6 +212,7 @@ async function connect(
     context,
     connection,
     publisher,
+    deadLetterTopics: new DeadLetterTopics(connection.client),
     reinjections,
     sources: new Set(),
     // Identifies this transport in the metadata of its offset commits.

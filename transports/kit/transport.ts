@@ -435,6 +435,13 @@ export interface SubscribeOptions {
   readonly mayWait?: boolean;
   /** True if the subscriber itself counts the crashes of deliveries marked as `redelivered`. */
   readonly countsCrashes?: boolean;
+  /**
+   * True if the subscriber stops at the first empty receive, so that a slow answer must not be
+   * taken for an empty queue.
+   *
+   * @internal
+   */
+  readonly untilEmpty?: boolean;
   /** If true, only messages that were in the queue when the subscription began are delivered. */
   readonly snapshot?: boolean;
 }

@@ -6,7 +6,7 @@
  * import { BabelQueue } from "@bq/core";
  * import { pulsar } from "@bq/pulsar";
  *
- * const bq = new BabelQueue(pulsar("ws://localhost:8080"), { queue: "orders", deadLetter: true });
+ * const bq = new BabelQueue(pulsar("ws://localhost:8080"), { queue: "orders" });
  * bq.handle("urn:babel:orders:created", (order, ctx) => {
  *   console.log(`order ${order.order_id}, attempt ${ctx.attempt}`);
  * });

@@ -98,7 +98,7 @@ export interface PulsarTransport extends Transport {
  * import { pulsar } from "@bq/pulsar";
  *
  * const transport = pulsar("ws://localhost:8080");
- * const bq = new BabelQueue(transport, { queue: "orders", deadLetter: true });
+ * const bq = new BabelQueue(transport, { queue: "orders" });
  * bq.handle("urn:babel:orders:created", (order) => console.log(order.order_id));
  * await bq.run({ concurrency: 10 });
  * ```

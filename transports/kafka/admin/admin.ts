@@ -99,7 +99,7 @@ const TIER_RETENTION_MARGIN_MS = 7 * 86_400_000;
  */
 const BASE_SETTINGS = { "message.timestamp.type": "LogAppendTime", "cleanup.policy": "delete" };
 /** Dead letters never expire, because they must stay until an operator has reviewed them. */
-const KEEP_FOREVER = { "retention.ms": "-1" };
+export const DEAD_LETTER_SETTINGS: NewTopic["configs"] = { ...BASE_SETTINGS, "retention.ms": "-1" };
 
 /**
  * Returns the topics that a queue needs, with their settings: the broker sets the timestamps, a
@@ -128,7 +128,7 @@ export function topicsFor(queue: string, options: TopicOptions = {}): NewTopic[]
     })),
     {
       topic: checkDerivedTopicName(queue, `${workTopic}.dlq`),
-      configs: { ...BASE_SETTINGS, ...KEEP_FOREVER },
+      configs: DEAD_LETTER_SETTINGS,
       ...sizing,
     },
   ];
@@ -272,7 +272,7 @@ export async function findTopicFaults(
   ];
 }
 
-export function missingTopic(topic: string): TopicFault {
+function missingTopic(topic: string): TopicFault {
   const message = `the topic '${topic}' does not exist`;
   return { topic, code: "missing", message, cure: CREATE_TOPIC_ADVICE };
 }

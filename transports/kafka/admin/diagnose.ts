@@ -13,13 +13,7 @@ import {
   notChecked,
   runCheck,
 } from "@bq/core/transport";
-import {
-  compactionFaults,
-  countQueue,
-  findTopicFaults,
-  missingTopic,
-  type TopicFault,
-} from "./admin.ts";
+import { compactionFaults, countQueue, findTopicFaults, type TopicFault } from "./admin.ts";
 import type { KafkaClient } from "../client.ts";
 import { brokerSettingAdvice } from "../errors.ts";
 import { toTopicName } from "../message.ts";
@@ -159,7 +153,13 @@ async function checkDeadLetterTopic(
   queue: string,
 ): Promise<Fault[]> {
   const topic = toTopicName(prefix, queue);
-  if (!(await client.partitions([topic])).has(topic)) return [toFault(missingTopic(topic))];
+  if (!(await client.partitions([topic])).has(topic)) {
+    return [notChecked(
+      `whether workers may create the topic '${topic}', which does not exist yet. A worker ` +
+        "creates it for the first dead letter",
+      "create the topic now, or give the workers the rights Create and Write on it",
+    )];
+  }
   const settings = (await client.configs([topic])).get(topic) ?? new Map<string, string>();
   return [
     ...compactionFaults(topic, settings).map(toFault),

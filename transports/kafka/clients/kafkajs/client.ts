@@ -64,6 +64,7 @@ import { findUnconfirmed, messagesByTopic, type RecordWithMessage } from "./prod
 import { kafkajsReader } from "./reader.ts";
 import { Session } from "./session.ts";
 import { connectWithDiagnosis, type OwnClientSetup } from "./wrong_port.ts";
+import { replicationFactorOf } from "../replication.ts";
 
 /** The kafkajs code for uncompressed records. */
 const NO_COMPRESSION = 0;
@@ -220,6 +221,13 @@ export class Kafkajs implements KafkaClient {
       }
       return counts;
     });
+  }
+
+  async replicas(topic: string): Promise<number | undefined> {
+    const { topics } = await this.#admins.run((admin) =>
+      admin.fetchTopicMetadata({ topics: [topic] })
+    );
+    return replicationFactorOf(topics.find(({ name }) => name === topic)?.partitions ?? []);
   }
 
   ranges(

@@ -114,7 +114,7 @@ export interface KafkajsAdmin {
   disconnect(): Promise<void>;
   /** Returns the partitions of the given topics, or of all topics. */
   fetchTopicMetadata(options?: { topics: string[] }): Promise<{
-    topics: { name: string; partitions: unknown[] }[];
+    topics: { name: string; partitions: { replicas?: readonly number[] }[] }[];
   }>;
   /** Lists the brokers. The transport calls it only to check that a broker answers. */
   describeCluster?(): Promise<unknown>;

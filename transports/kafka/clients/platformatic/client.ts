@@ -93,6 +93,7 @@ const WRITE_TIMEOUT_FACTOR = 3;
  * @example Use `@platformatic/kafka` instead of kafkajs
  * ```ts ignore
  * import { kafka, platformaticClient } from "@bq/kafka";
+import { replicationFactorOf } from "../replication.ts";
  *
  * const client = platformaticClient({ bootstrapBrokers: ["localhost:9092"] });
  * const bq = new BabelQueue(kafka({ client }), { queue: "orders" });
@@ -266,6 +267,10 @@ class Platformatic implements KafkaClient {
     return counts;
   }
 
+  async replicas(topic: string): Promise<number | undefined> {
+    return replicationFactorOf(await this.#fetchPartitions(await this.#getAdmin(), topic));
+  }
+
   async ranges(
     topic: string,
     { skipLeaderless = false }: RangeOptions = {},
@@ -411,7 +416,7 @@ class Platformatic implements KafkaClient {
   async #fetchPartitions(
     admin: Admin,
     topic: string,
-  ): Promise<readonly { readonly leader: number }[]> {
+  ): Promise<readonly { readonly leader: number; readonly replicas?: readonly number[] }[]> {
     try {
       const metadata = await admin.metadata({ topics: [topic], forceUpdate: true, retries: 0 });
       return metadata.topics.get(topic)?.partitions ?? [];

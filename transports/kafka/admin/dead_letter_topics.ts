@@ -1,0 +1,72 @@
+/**
+ * Creates a missing dead-letter topic when the first dead letter is due. A worker whose handlers
+ * succeed therefore makes no request for that topic, and needs no right on it.
+ *
+ * @module
+ */
+
+import { ConnectionError, firstOf, type PublishOutcome } from "@bq/core/transport";
+import type { KafkaClient } from "../client.ts";
+import { CREATE_TOPIC_ADVICE, isNotAuthorized, textOf } from "../errors.ts";
+import { awaitTopics, DEAD_LETTER_SETTINGS } from "./admin.ts";
+
+/** The dead-letter topics that one transport writes to. */
+export class DeadLetterTopics {
+  readonly #client: KafkaClient;
+  /** The pending or finished lookup and creation of each topic, which all its writes share. */
+  readonly #preparations: Map<string, Promise<void>> = new Map();
+
+  constructor(client: KafkaClient) {
+    this.#client = client;
+  }
+
+  /**
+   * Creates `topic` if it is missing, and then calls `publish`.
+   *
+   * @param workTopic The topic of the failed record. A new topic gets as many replicas, because a
+   *   dead letter must be as durable, and the cluster may be unable to provide the broker's default.
+   * @throws {ConnectionError} if the topic is missing and cannot be created.
+   */
+  async write(
+    topic: string,
+    workTopic: string,
+    signal: AbortSignal,
+    publish: () => Promise<readonly PublishOutcome[]>,
+  ): Promise<readonly PublishOutcome[]> {
+    const preparation = this.#preparations.get(topic) ?? this.#createIfMissing(topic, workTopic);
+    this.#preparations.set(topic, preparation);
+    let isConfirmed = false;
+    try {
+      await firstOf(preparation, signal);
+      const outcomes = await publish();
+      isConfirmed = outcomes[0]!.status === "confirmed";
+      return outcomes;
+    } finally {
+      // The topic may have been deleted, or a right granted, so the next write looks it up again.
+      const isCurrent = this.#preparations.get(topic) === preparation;
+      if (!isConfirmed && isCurrent) this.#preparations.delete(topic);
+    }
+  }
+
+  async #createIfMissing(topic: string, workTopic: string): Promise<void> {
+    const client = this.#client;
+    // If the lookup fails, try the write anyway. It may succeed, or its error names the cause.
+    const partitionCounts = await client.partitions([topic]).catch(() => undefined);
+    if (partitionCounts === undefined || partitionCounts.has(topic)) return;
+    try {
+      const replicas = await client.replicas?.(workTopic);
+      await client.createTopics([
+        { topic, configs: DEAD_LETTER_SETTINGS, ...(replicas !== undefined && { replicas }) },
+      ]);
+    } catch (cause) {
+      const advice = isNotAuthorized(cause)
+        ? `give the user the right Create on that topic, or ${CREATE_TOPIC_ADVICE}`
+        : CREATE_TOPIC_ADVICE;
+      throw new ConnectionError(
+        `Cannot create the missing topic '${topic}': ${textOf(cause)}; ${advice}`,
+        { cause },
+      );
+    }
+    await awaitTopics(client, [topic]);
+  }
+}

@@ -474,6 +474,8 @@ async function applySettlement(
       return { status: "rejected", reason: settlement.reason };
     case "deadLetter":
       await publishDeadLetter(bq, delivery, settlement.queue, settlement.record, from);
+      // The transport sees only `from`, but the event is built from `delivery`.
+      if (from?.deadLetteredTo !== undefined) delivery.deadLetteredTo = from.deadLetteredTo;
       return { status: "deadLettered" };
   }
 }

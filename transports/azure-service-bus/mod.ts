@@ -7,7 +7,7 @@
  * import { serviceBus } from "@bq/azure-service-bus";
  *
  * const url = "Endpoint=sb://shop.servicebus.windows.net;SharedAccessKeyName=worker;SharedAccessKey=key";
- * const bq = new BabelQueue(serviceBus(url), { queue: "orders", deadLetter: true });
+ * const bq = new BabelQueue(serviceBus(url), { queue: "orders" });
  * bq.handle("urn:babel:orders:created", (order) => console.log(order.order_id));
  * await bq.run({ concurrency: 16 });
  * ```

@@ -6,7 +6,7 @@
  * import { BabelQueue } from "@bq/core";
  * import { rabbitmq } from "@bq/rabbitmq";
  *
- * const bq = new BabelQueue(rabbitmq("amqp://localhost"), { queue: "orders", deadLetter: true });
+ * const bq = new BabelQueue(rabbitmq("amqp://localhost"), { queue: "orders" });
  * bq.handle("urn:babel:orders:created", (order, ctx) => {
  *   console.log(`order ${order.order_id}, attempt ${ctx.attempt}`);
  * });

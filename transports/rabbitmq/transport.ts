@@ -93,7 +93,7 @@ const MAX_TIMER_MS = 2 ** 31 - 1;
  * import { BabelQueue } from "@bq/core";
  * import { rabbitmq } from "@bq/rabbitmq";
  *
- * const bq = new BabelQueue(rabbitmq("amqp://localhost"), { queue: "orders", deadLetter: true });
+ * const bq = new BabelQueue(rabbitmq("amqp://localhost"), { queue: "orders" });
  * bq.handle("urn:babel:orders:created", (order) => console.log(order.order_id));
  * await bq.run({ concurrency: 100 });
  * ```

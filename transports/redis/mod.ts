@@ -7,7 +7,7 @@
  * import { BabelQueue } from "@bq/core";
  * import { redis } from "@bq/redis";
  *
- * const bq = new BabelQueue(redis("redis://localhost:6379/0"), { queue: "orders", deadLetter: true });
+ * const bq = new BabelQueue(redis("redis://localhost:6379/0"), { queue: "orders" });
  * bq.handle("urn:babel:orders:created", (order, ctx) => {
  *   console.log(`order ${order.order_id}, attempt ${ctx.attempt}`);
  * });

@@ -123,7 +123,6 @@ export interface RedisTransport extends Transport {
  *
  * const bq = new BabelQueue(redis("redis://localhost:6379/0?laravel=1"), {
  *   queue: "orders",
- *   deadLetter: true,
  *   onUnknownUrn: "release", // leaves Laravel's own jobs to Laravel
  *   unknownUrnReleaseDelayMs: 5_000,
  * });

@@ -116,6 +116,11 @@ export function isMissingQueue(error: unknown): boolean {
   return MISSING_QUEUE_NAMES.test(errorNameOf(error));
 }
 
+/** Returns true if SQS refuses to create a queue because it exists with other attributes. */
+export function isExistingQueue(error: unknown): boolean {
+  return /QueueNameExists|QueueAlreadyExists/.test(errorNameOf(error));
+}
+
 /** Returns true if SQS itself, and not KMS, is throttling requests. */
 export function isThrottled(error: unknown): boolean {
   return /Throttl/.test(errorNameOf(error)) && !/Kms/i.test(errorNameOf(error));

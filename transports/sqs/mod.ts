@@ -7,7 +7,7 @@
  * import { BabelQueue } from "@bq/core";
  * import { sqs } from "@bq/sqs";
  *
- * const bq = new BabelQueue(sqs("sqs://eu-central-1"), { queue: "orders", deadLetter: true });
+ * const bq = new BabelQueue(sqs("sqs://eu-central-1"), { queue: "orders" });
  * bq.handle("urn:babel:orders:created", (order, ctx) => {
  *   console.log(`order ${order.order_id}, attempt ${ctx.attempt}`);
  * });

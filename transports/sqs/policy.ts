@@ -27,6 +27,9 @@ const MAX_PREFETCH = 10;
 /** The longest publish delay that SQS allows: 15 minutes. Contract: S4. */
 export const MAX_DELAY_MS = 900_000;
 
+/** The longest retention that SQS allows: 14 days. */
+export const MAX_RETENTION_SECONDS = 1_209_600;
+
 /** SQS requires the name of every FIFO queue to end with this. */
 const FIFO_SUFFIX = ".fifo";
 

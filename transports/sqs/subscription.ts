@@ -46,6 +46,7 @@ import type { Copies } from "./receiving/copies.ts";
 import { connectionError, isThrottled, UnsentError } from "./errors.ts";
 import { originalOf, SOURCE_ARN, toDelivery } from "./message.ts";
 import { MAX_VISIBILITY_MS } from "./policy.ts";
+import type { DeadLetters } from "./publishing/dead_letters.ts";
 import type { Publisher } from "./publisher.ts";
 import { type Receipt, Receipts } from "./receiving/receipts.ts";
 
@@ -69,10 +70,11 @@ export interface TransportParts {
   readonly connection: BrokerConnection;
   readonly publisher: Publisher;
   readonly copies: Copies;
+  readonly deadLetters: DeadLetters;
   /** The SQS message behind each delivery, so that a republished message keeps its attributes. */
   readonly nativeMessages: WeakMap<Delivery, ReceivedMessage>;
   /**
-   * The combinations of queue, `maxAttempts` and dead-letter queue that were validated against SQS.
+   * The combinations of queue and `maxAttempts` that were validated against SQS.
    * A worker subscribes again after each pause, which must not repeat the checks and warnings.
    */
   readonly validatedSettings: Set<string>;
@@ -212,16 +214,13 @@ export class SqsSource implements Source<Receipt> {
           ? this.#requeueOrCopy(receipt)
           : this.#receipts.changeVisibility(receipt, this.#toVisibilitySeconds(receipt, 0)));
       case "deadLetter": {
-        const { publisher } = this.#setup;
-        const deadLetters = [{
-          outgoing: outgoingRecord(delivery, settlement),
-          native: receipt.native,
-        }];
+        const message = { outgoing: outgoingRecord(delivery, settlement), native: receipt.native };
+        const letter = { source: this.#book.queue, queue: settlement.queue, message };
         // `write` throws unless the dead letter is confirmed, so the original is not lost.
         await this.#book.write(
           entry,
           settlement.queue,
-          (deadline) => publisher.publish(settlement.queue, deadLetters, deadline),
+          async (deadline) => [await this.#setup.deadLetters.write(letter, delivery, deadline)],
         );
         return await this.#receipts.delete(receipt);
       }

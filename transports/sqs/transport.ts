@@ -26,16 +26,13 @@ import {
   listQueues,
   readQueueSize,
 } from "./admin/admin.ts";
-import {
-  checkDeadLetterQueue,
-  findLimitedGuarantees,
-  inspectQueue,
-} from "./receiving/queue_settings.ts";
+import { findLimitedGuarantees, inspectQueue } from "./receiving/queue_settings.ts";
 import { createClientAdapter } from "./client.ts";
 import { BrokerConnection } from "./connection.ts";
 import { Copies } from "./receiving/copies.ts";
 import { diagnose } from "./admin/diagnose.ts";
 import { connectionError } from "./errors.ts";
+import { DeadLetters } from "./publishing/dead_letters.ts";
 import { isFifo } from "./publishing/fifo.ts";
 import { SOURCE_QUEUE_ATTRIBUTE } from "./message.ts";
 import { type ResolvedOptions, resolveOptions, type SqsOptions } from "./options.ts";
@@ -112,6 +109,9 @@ export interface SqsTransport extends Transport {
  * FIFO queue, the transport first tries to resend it, because SQS deduplicates it. If a visibility
  * timeout expires during an outage, `ctx.signal` aborts and SQS redelivers the message.
  *
+ * If the dead-letter queue is missing, dead letters go to the target of the queue's RedrivePolicy.
+ * Without such a policy, the transport creates the dead-letter queue at the first dead letter.
+ *
  * Dead letters are sent as new messages, so a redrive in the AWS console does not know their source
  * queue, and you must choose the destination. The same applies to messages that the `bq` command
  * has browsed.
@@ -126,7 +126,7 @@ export interface SqsTransport extends Transport {
  * import { BabelQueue } from "@bq/core";
  * import { sqs } from "@bq/sqs";
  *
- * const bq = new BabelQueue(sqs("sqs://eu-central-1"), { queue: "orders", deadLetter: true });
+ * const bq = new BabelQueue(sqs("sqs://eu-central-1"), { queue: "orders" });
  * bq.handle("urn:babel:orders:created", (order) => console.log(order.order_id));
  * await bq.run({ concurrency: 10 });
  * ```
@@ -143,7 +143,7 @@ export function sqs(
     policy: sqsPolicy(),
     forCompanion: companionSupport(resolved),
     open: (context, openOptions) => openTransport(resolved, context, openOptions),
-    publish({ publisher, nativeMessages }, queue, messages, signal) {
+    publish({ publisher, deadLetters, nativeMessages }, queue, messages, signal) {
       // A republished message inherits attributes from the SQS message of its delivery (`from`).
       // A worker keeps that SQS message in `nativeMessages`, and on Lambda `originOf` returns it.
       const sqsMessages = messages.map((outgoing) => ({
@@ -151,7 +151,15 @@ export function sqs(
         native: outgoing.from && nativeMessages.get(outgoing.from),
         ...originOf(outgoing.from),
       }));
-      return publisher.publish(queue, sqsMessages, signal);
+      if (!messages.every(({ recordOf }) => recordOf !== undefined)) {
+        return publisher.publish(queue, sqsMessages, signal);
+      }
+      // These are dead letters of pushed messages. Only Lambda's records come from an SQS queue.
+      return Promise.all(sqsMessages.map((message) => {
+        const { from } = message.outgoing;
+        const source = originOf(from) && from?.queue;
+        return deadLetters.write({ source, queue, message }, from, signal);
+      }));
     },
     listen: (parts, book) => createSource(resolved, parts, book),
     admin: {
@@ -218,6 +226,7 @@ async function openTransport(
       connection,
       publisher,
       copies,
+      deadLetters: new DeadLetters(options, connection, publisher),
       nativeMessages: new WeakMap(),
       validatedSettings: new Set(),
     };
@@ -255,9 +264,9 @@ async function createSource(
   book: Book<Receipt>,
 ): Promise<SqsSource> {
   const { connection, validatedSettings } = parts;
-  const { queue, options: { snapshot, maxAttempts, deadLetterQueue } } = book;
+  const { queue, options: { snapshot, maxAttempts } } = book;
   const attemptsToCheck = snapshot ? undefined : maxAttempts;
-  const settingsKey = JSON.stringify([queue, attemptsToCheck, deadLetterQueue]);
+  const settingsKey = JSON.stringify([queue, attemptsToCheck]);
   // A worker subscribes again after each pause, which must not repeat the warnings.
   const needsValidation = !validatedSettings.has(settingsKey);
   const queueSettings = await inspectQueue(
@@ -265,9 +274,6 @@ async function createSource(
     queue,
     needsValidation ? attemptsToCheck : undefined,
   );
-  if (deadLetterQueue && needsValidation) {
-    await checkDeadLetterQueue(connection, deadLetterQueue, queueSettings?.redriveTarget);
-  }
   validatedSettings.add(settingsKey);
   const fifo = isFifo(queue, options);
   for (

@@ -318,11 +318,3 @@ faultTest(
     assert.match(dead_letter.error, /SNS: turn on raw message delivery/);
   },
 );
-
-faultTest("a worker warns at startup if its dead-letter queue is missing", async (fixture) => {
-  await fixture.peer.forbidDead(fixture.queue, true);
-  const { bq, seen } = fixture.client({ deadLetter: true });
-  await bq.handle(SAMPLE_URN, () => {}).consume({ waitMs: 0 });
-  const codes = seen.of("warning").map(({ code }) => code);
-  assert.ok(codes.includes("noDeadLetterQueue"), `the warnings are [${codes}]`);
-});

@@ -9,7 +9,7 @@
 import { sqs } from "@bq/sqs";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { assertFaults, faultsOf, withTransports } from "../findings.ts";
+import { assertFaults, faultsOf, uncheckedOf, withTransports } from "../findings.ts";
 import { freshQueue, optionsFor } from "./harness.ts";
 
 const ignore = await absentSqs();
@@ -25,8 +25,8 @@ test(
     assertFaults(
       await faultsOf(transport, queue),
       /^error redrivePolicy: .*create the queue/,
-      /^error deadLetterQueue: /,
     );
+    assertFaults(await uncheckedOf(transport, queue), /deadLetterQueue: .*sqs:CreateQueue/);
 
     // A `maxReceiveCount` of 5 is enough for 4 attempts, but not for 5.
     await transport.createQueues([queue], { maxReceiveCount: 5 });
@@ -42,7 +42,6 @@ test(
     assertFaults(
       await faults(transport.policy.deadLetterQueue(queue), 3),
       /has no RedrivePolicy/,
-      /^error deadLetterQueue: /,
     );
   }),
   { ignore },

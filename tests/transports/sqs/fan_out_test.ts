@@ -1,6 +1,5 @@
 /**
- * Tests dead letters and redrives on SQS queues that subscribe to an SNS topic, or whose
- * dead-letter queue has a custom name (`transports/sqs/`,
+ * Tests dead letters and redrives on SQS queues that subscribe to an SNS topic (`transports/sqs/`,
  * `features/operations/changing/fan_out_warning.ts`). The server is moto, because it also
  * implements SNS.
  *
@@ -131,23 +130,3 @@ motoTest("planRedrive() warns if it bypasses the dead-letter queue's owner", asy
     ownTarget: false,
   });
 });
-
-motoTest(
-  "if the dead-letter queue is missing, the worker and diagnose() suggest the RedrivePolicy's target",
-  async (fixture) => {
-    const queue = freshQueue();
-    const deadLetterTargetArn = arnOf(fixture.dead);
-    const RedrivePolicy = JSON.stringify({ deadLetterTargetArn, maxReceiveCount: 10 });
-    await fixture.peer.call("CreateQueue", { QueueName: queue, Attributes: { RedrivePolicy } });
-    const { bq, seen } = fixture.client({ queue, deadLetter: true });
-    await bq.handle(EVENT, () => {}).consume({ waitMs: 0 });
-    const queues = [{ queue, deadLetterQueue: `${queue}-dlq` }];
-    const findings = await bq.transport.diagnose!({ queues, maxAttempts: 3 });
-    const advice = new RegExp(`set deadLetter: "${fixture.dead}".*sqs:SendMessage`);
-    assert.match(
-      seen.of("warning").find(({ code }) => code === "noDeadLetterQueue")!.message,
-      advice,
-    );
-    assert.match(findings.find(({ check }) => check === "deadLetterQueue")!.cure!, advice);
-  },
-);

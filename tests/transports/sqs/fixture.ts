@@ -8,6 +8,7 @@
 import type { BabelQueueOptions } from "@bq/core";
 import type { TransportContext } from "@bq/core/transport";
 import { sqs, type SqsClient, type SqsOptions, type SqsTransport } from "@bq/sqs";
+import { serviceError } from "../../../transports/sqs/errors.ts";
 import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.ts";
 import { bareClient, freshQueue, optionsFor } from "./harness.ts";
 import { Peer, type WireMessage } from "./peer.ts";
@@ -33,6 +34,7 @@ export class Fixture extends QueueFixture {
   readonly calls: RecordedCall[] = [];
   /** An AWS SDK client that records its requests in `calls`. */
   readonly sdk: SqsClient;
+  #isDeadForbidden = false;
 
   private constructor(url: string, { fifo }: FixtureOptions) {
     super(freshQueue(fifo));
@@ -44,6 +46,11 @@ export class Fixture extends QueueFixture {
         const { input } = command as { input: RecordedCall["input"] };
         const call = { name: command.constructor.name.replace(/Command$/, ""), input };
         this.calls.push(call);
+        const isDeadLetter = call.name === "SendMessageBatch" &&
+          String(input["QueueUrl"]).endsWith(`/${this.dead}`);
+        if (isDeadLetter && this.#isDeadForbidden) {
+          return Promise.reject(serviceError("AccessDenied", "injected", 403));
+        }
         return bare.send(command as never, options as never);
       },
     };
@@ -60,6 +67,11 @@ export class Fixture extends QueueFixture {
   /** The dead-letter queue's name. */
   override get dead(): string {
     return this.queue.replace(/(\.fifo)?$/, "-dlq$1");
+  }
+
+  /** Denies the writes to the dead-letter queue that are sent through `sdk`. */
+  forbidDead(): void {
+    this.#isDeadForbidden = true;
   }
 
   /** Returns the inputs of the recorded requests for one action, such as `ReceiveMessage`. */

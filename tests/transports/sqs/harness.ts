@@ -7,7 +7,7 @@
 import { SQSClient } from "@aws-sdk/client-sqs";
 import type { SuiteFeatures, TransportHarness } from "@bq/core/testing";
 import { sqs, type SqsOptions } from "@bq/sqs";
-import { text } from "../../fixtures/bytes.ts";
+import { bytes, text } from "../../fixtures/bytes.ts";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
 import { FetchHandler } from "../../../transports/sqs/connecting/fetch_handler.ts";
 import { Peer } from "./peer.ts";
@@ -56,19 +56,29 @@ export function bareClient(url: string, overrides: object = {}): SQSClient {
   });
 }
 
-/** Records receipt handles, so that a test can expire leases without the transport knowing. */
-class ReceiptRecorder extends FetchHandler {
+/**
+ * Records receipt handles, so that a test can expire leases without the transport knowing. It can
+ * also deny writes to dead-letter queues, because the emulators do not enforce permissions.
+ */
+class RequestInterceptor extends FetchHandler {
+  forbidsDeadLetters = false;
   readonly handles: [queueUrl: string, handle: string][] = [];
 
   override async handle(
     request: Parameters<FetchHandler["handle"]>[0],
     options: Parameters<FetchHandler["handle"]>[1],
   ): ReturnType<FetchHandler["handle"]> {
-    const result = await super.handle(request, options);
     const target = new Headers(request.headers).get("x-amz-target");
-    if (target !== "AmazonSQS.ReceiveMessage") return result;
     const decode = (body: string | Uint8Array): Record<string, unknown> =>
       JSON.parse(typeof body === "string" ? body : text(body));
+    const isForbidden = this.forbidsDeadLetters && target === "AmazonSQS.SendMessageBatch" &&
+      /-dlq(\.fifo)?$/.test(String(decode(request.body!)["QueueUrl"]));
+    if (isForbidden) {
+      const body = bytes('{"__type":"com.amazonaws.sqs#AccessDenied","message":"injected"}');
+      return { response: { statusCode: 403, reason: "Forbidden", headers: {}, body } };
+    }
+    const result = await super.handle(request, options);
+    if (target !== "AmazonSQS.ReceiveMessage") return result;
     const { Messages = [] } = decode(result.response.body);
     for (const { ReceiptHandle } of Messages as { ReceiptHandle: string }[]) {
       this.handles.push([String(decode(request.body!)["QueueUrl"]), ReceiptHandle]);
@@ -82,19 +92,17 @@ export function sqsHarness(
   broker: RunningBroker,
   overrides: SqsOptions = {},
 ): TransportHarness {
-  const queues: string[] = [];
   const peer = new Peer(broker.url);
-  const receipts = new ReceiptRecorder();
+  const requests = new RequestInterceptor();
   return {
     transport: ({ leaseMs = SHORT_LEASE_MS } = {}) =>
       sqs(optionsFor(broker.url, {
-        clientOptions: { requestHandler: receipts },
+        clientOptions: { requestHandler: requests },
         visibilityTimeoutMs: leaseMs,
         ...overrides,
       })),
     async queue() {
       const queue = freshQueue(overrides.fifo);
-      queues.push(queue);
       await peer.create(queue);
       return queue;
     },
@@ -103,11 +111,12 @@ export function sqsHarness(
         "bq-schema-version": { DataType: "String", StringValue: version },
       });
     },
-    async failWrites(on) {
-      for (const queue of queues) await peer.forbidDead(queue, on);
+    failWrites(on) {
+      requests.forbidsDeadLetters = on;
+      return Promise.resolve();
     },
     async expireLease() {
-      for (const [QueueUrl, ReceiptHandle] of receipts.handles.splice(0)) {
+      for (const [QueueUrl, ReceiptHandle] of requests.handles.splice(0)) {
         const input = { QueueUrl, ReceiptHandle, VisibilityTimeout: 0 };
         // The handle of a deleted message is invalid.
         await peer.call("ChangeMessageVisibility", input).catch(() => {});

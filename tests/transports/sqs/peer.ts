@@ -142,14 +142,4 @@ export class Peer {
       Number(attributes[`ApproximateNumberOfMessages${name}`]);
     return [countOf(""), countOf("Delayed"), countOf("NotVisible")];
   }
-
-  /** Deletes the dead-letter queue of a queue, so that writes to it fail, or creates it again. */
-  async forbidDead(queue: string, isForbidden: boolean): Promise<void> {
-    const dead = sqsPolicy().deadLetterQueue(queue);
-    if (isForbidden) {
-      await this.deleteQueue(dead);
-    } else {
-      await this.#createOne(dead, dead.endsWith(".fifo") ? { FifoQueue: "true" } : {});
-    }
-  }
 }

@@ -31,7 +31,7 @@ interface Row {
   readonly body: string;
   readonly handlerFails?: true;
   readonly hasUnsupportedVersion?: true;
-  readonly withoutDeadLetterQueue?: true;
+  readonly isDeadLetterForbidden?: true;
   readonly options?: BabelQueueOptions;
   readonly cells: Readonly<Partial<Record<Column, Cell>>>;
 }
@@ -93,7 +93,7 @@ const ROWS: Readonly<Record<string, Row>> = {
   "the dead letter cannot be sent": {
     body: BODY_AFTER_TWO_ATTEMPTS,
     handlerFails: true,
-    withoutDeadLetterQueue: true,
+    isDeadLetterForbidden: true,
     cells: { deadLetterOn: "left" },
   },
 };
@@ -109,7 +109,7 @@ const REQUESTS: Partial<Record<Cell, readonly string[]>> = {
 async function assertCell(fixture: Fixture, row: Row, column: Column): Promise<void> {
   const { peer, queue } = fixture;
   const cell = row.cells[column]!;
-  if (row.withoutDeadLetterQueue) await peer.forbidDead(queue, true);
+  if (row.isDeadLetterForbidden) fixture.forbidDead();
   const version = { DataType: "Number", StringValue: row.hasUnsupportedVersion ? "2" : "1" };
   await peer.send(queue, row.body, { "bq-schema-version": version });
   const delays = { retry: { baseMs: 99_001 }, unknownUrnReleaseDelayMs: 99_001 };
@@ -123,8 +123,7 @@ async function assertCell(fixture: Fixture, row: Row, column: Column): Promise<v
     (input["Entries"] as { VisibilityTimeout?: number }[] ?? [])
       .map(({ VisibilityTimeout = "" }) => `${name} ${VisibilityTimeout}`.trim())
   );
-  // Only the send shows that a queue is missing, because a role may be unable to look it up.
-  const refusedSend = row.withoutDeadLetterQueue ? ["SendMessageBatch"] : undefined;
+  const refusedSend = row.isDeadLetterForbidden ? ["SendMessageBatch"] : undefined;
   assert.deepEqual(
     requests,
     refusedSend ?? REQUESTS[cell] ?? ["SendMessageBatch", "DeleteMessageBatch"],

@@ -14,10 +14,10 @@ import {
 } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
 import { connectionError, isDenied } from "../errors.ts";
-import { isFifo } from "../publishing/fifo.ts";
+import { fifoAttributesOf } from "../publishing/fifo.ts";
 import { OPTION_CHECKS, type ResolvedOptions } from "../options.ts";
 import { sqsPolicy } from "../policy.ts";
-import { readAttributes } from "../receiving/queue_settings.ts";
+import { createQueue, readAttributes } from "../publishing/queues.ts";
 
 /** Options of `createQueues`. */
 export interface CreateQueuesOptions {
@@ -111,18 +111,8 @@ export async function createQueues(
     },
     visibilityTimeoutMs: OPTION_CHECKS.visibilityTimeoutMs,
   });
-  const create = async (queue: string, extra: Readonly<Record<string, string>>): Promise<void> => {
-    const fifo = isFifo(queue, transportOptions);
-    const Attributes = {
-      ...(fifo && { FifoQueue: "true" }),
-      ...(fifo && transportOptions.contentBasedDeduplication &&
-        { ContentBasedDeduplication: "true" }),
-      ...extra,
-    };
-    await connection.call("CreateQueue", { QueueName: queue, Attributes }).catch((error) => {
-      throw connectionError(`create queue '${queue}'`, error);
-    });
-  };
+  const create = (queue: string, extra: Readonly<Record<string, string>>): Promise<void> =>
+    createQueue(connection, queue, { ...fifoAttributesOf(queue, transportOptions), ...extra });
   for (const queue of queues) {
     const deadLetterQueue = sqsPolicy().deadLetterQueue(queue);
     await create(deadLetterQueue, {});

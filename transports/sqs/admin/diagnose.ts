@@ -14,17 +14,12 @@ import {
   runCheck,
   skewFaults,
 } from "@bq/core/transport";
-import {
-  missingDeadLetterQueueFault,
-  parseRedriveTarget,
-  readAttributes,
-  redriveFaults,
-} from "../receiving/queue_settings.ts";
+import { redriveFaults } from "../receiving/queue_settings.ts";
+import { parseRedriveTarget, readAttributes } from "../publishing/queues.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { isMissingQueue } from "../errors.ts";
+import { MAX_RETENTION_SECONDS } from "../policy.ts";
 
-/** The longest retention that SQS allows: 14 days. */
-const MAX_RETENTION_SECONDS = 1_209_600;
 /** The SQS default: 4 days. A work queue gets a warning only if its retention is shorter. */
 const DEFAULT_RETENTION_SECONDS = 345_600;
 
@@ -49,21 +44,27 @@ export async function diagnose(
           return redriveFaults(queue, attributes[0], maxAttempts);
         },
       ),
+    );
+    const { queue: target, account } = parseRedriveTarget(attributes?.[0]) ?? {};
+    const hasOtherTarget = target !== undefined && target !== deadLetterQueue;
+    findings.push(
       ...await runCheck(
         {
           check: "deadLetterQueue",
           queue,
-          ok: `'${deadLetterQueue}' exists and has the maximum retention period`,
+          ok: `'${deadLetterQueue}' exists and has the maximum retention period` +
+            (hasOtherTarget ? `, or it is missing and dead letters go to '${target}'` : ""),
           needs,
         },
-        () =>
-          deadLetterFaults(connection, deadLetterQueue, {
-            redriveTarget: parseRedriveTarget(attributes?.[0])?.queue,
-          }),
+        async () => {
+          const faults = await deadLetterFaults(connection, deadLetterQueue);
+          if (faults !== undefined || hasOtherTarget) return faults ?? [];
+          return [target ? missingTargetFault(target) : uncreatedQueueFault(deadLetterQueue)];
+        },
       ),
     );
     if (attributes === undefined) continue;
-    const [redrivePolicy, retentionSeconds] = attributes;
+    const [, retentionSeconds] = attributes;
     findings.push(
       ...await runCheck(
         {
@@ -77,8 +78,7 @@ export async function diagnose(
       ),
     );
     // SQS may move messages to a different dead-letter queue than the worker uses. Check that too.
-    const { queue: target, account } = parseRedriveTarget(redrivePolicy) ?? {};
-    if (target === undefined || target === deadLetterQueue) continue;
+    if (!hasOtherTarget) continue;
     findings.push(
       ...await runCheck(
         {
@@ -87,7 +87,8 @@ export async function diagnose(
           ok: `the RedrivePolicy's target '${target}' exists and has the maximum retention period`,
           needs,
         },
-        () => deadLetterFaults(connection, target, { account }),
+        async () =>
+          await deadLetterFaults(connection, target, account) ?? [missingTargetFault(target)],
       ),
     );
   }
@@ -122,23 +123,37 @@ function retentionFaults(
   }];
 }
 
-/**
- * Returns a fault if a dead-letter queue is missing or does not have the longest retention.
- * `redriveTarget`, the queue that the RedrivePolicy names, is suggested in place of a missing one.
- */
+/** Checks the retention of a dead-letter queue. Returns undefined if the queue is missing. */
 async function deadLetterFaults(
   connection: BrokerConnection,
   queue: string,
-  { account, redriveTarget }: { account?: string | undefined; redriveTarget?: string | undefined },
-): Promise<Fault[]> {
+  account?: string,
+): Promise<Fault[] | undefined> {
   try {
     const names = ["MessageRetentionPeriod"];
     const [seconds] = await readAttributes(connection, "inspect", queue, names, account);
     return retentionFaults(queue, seconds, "dead letters", MAX_RETENTION_SECONDS);
   } catch (error) {
-    if (isMissingQueue((error as Error).cause)) {
-      return [missingDeadLetterQueueFault(queue, redriveTarget)];
-    }
+    if (isMissingQueue((error as Error).cause)) return undefined;
     throw error;
   }
+}
+
+/** A worker never creates the target of a RedrivePolicy. */
+function missingTargetFault(queue: string): Fault {
+  return {
+    level: "error",
+    message: `the RedrivePolicy's target '${queue}' does not exist or is not visible to these ` +
+      "credentials",
+    cure: "create the queue, or if it exists, allow sqs:SendMessage and sqs:GetQueueAttributes " +
+      "on it",
+  };
+}
+
+function uncreatedQueueFault(queue: string): Fault {
+  return notChecked(
+    `whether workers may create '${queue}' at the first dead letter; that queue does not exist ` +
+      "yet, or is not visible to these credentials",
+    "create the queue now, or allow the workers sqs:CreateQueue and sqs:SendMessage on it",
+  );
 }

@@ -8,7 +8,8 @@
  */
 
 import { toHex, type TransportContext } from "@bq/core/transport";
-import { parseMaxReceiveCount, readAttributes } from "../receiving/queue_settings.ts";
+import { readAttributes } from "../publishing/queues.ts";
+import { parseMaxReceiveCount } from "../receiving/queue_settings.ts";
 import { isFifo } from "../publishing/fifo.ts";
 import { toDelivery } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";

@@ -95,3 +95,12 @@ function keyToGroup(queue: string, key: string | Uint8Array): string {
       "message group, which is 1 to 128 letters, digits and punctuation of ASCII",
   );
 }
+
+/** Returns the attributes with which a new queue must be created to be FIFO, if it is to be. */
+export function fifoAttributesOf(queue: string, options: ResolvedOptions): Record<string, string> {
+  if (!isFifo(queue, options)) return {};
+  return {
+    FifoQueue: "true",
+    ...(options.contentBasedDeduplication && { ContentBasedDeduplication: "true" }),
+  };
+}

@@ -11,22 +11,8 @@
 
 import type { Fault, PromiseException, SubscribeOptions } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
-import { connectionError, isDenied, isMissingQueue } from "../errors.ts";
-
-/** Returns the values of the named queue attributes, in order. `verb` is for the error message. */
-export async function readAttributes(
-  connection: BrokerConnection,
-  verb: "count" | "inspect",
-  queue: string,
-  AttributeNames: readonly string[],
-  account?: string,
-): Promise<(string | undefined)[]> {
-  const input = { QueueUrl: await connection.urlOf(queue, account), AttributeNames };
-  const { Attributes } = await connection.call("GetQueueAttributes", input).catch((error) => {
-    throw connectionError(`${verb} '${queue}'`, error);
-  });
-  return AttributeNames.map((name) => Attributes?.[name]);
-}
+import { isDenied } from "../errors.ts";
+import { readAttributes } from "../publishing/queues.ts";
 
 /** The settings of a queue that affect its workers. */
 export interface QueueSettings {
@@ -34,8 +20,6 @@ export interface QueueSettings {
   readonly visibilitySeconds: number | undefined;
   /** The RedrivePolicy's limit, or undefined if there is no policy. */
   readonly maxReceiveCount: number | undefined;
-  /** The queue to which the RedrivePolicy moves messages, or undefined if there is no policy. */
-  readonly redriveTarget: string | undefined;
 }
 
 /**
@@ -66,7 +50,6 @@ export async function inspectQueue(
   return {
     visibilitySeconds: Number(attributes[0]) || undefined,
     maxReceiveCount: parseMaxReceiveCount(attributes[1]),
-    redriveTarget: parseRedriveTarget(attributes[1])?.queue,
   };
 }
 
@@ -128,50 +111,6 @@ export function redriveFaults(
   const cure = `set ${limit === undefined ? "a RedrivePolicy with " : ""}maxReceiveCount ` +
     `above ${maxAttempts}`;
   return [{ level: "warning", message, cure }];
-}
-
-/** Warns if a worker's dead-letter queue does not exist. Ignores any other failure of the check. */
-export async function checkDeadLetterQueue(
-  connection: BrokerConnection,
-  queue: string,
-  redriveTarget: string | undefined,
-): Promise<void> {
-  await readAttributes(connection, "inspect", queue, ["QueueArn"]).catch((error) => {
-    if (!isMissingQueue(error.cause)) return;
-    const { message, cure } = missingDeadLetterQueueFault(queue, redriveTarget);
-    connection.context.emit({
-      type: "warning",
-      code: "noDeadLetterQueue",
-      message: `${message}; ${cure}`,
-    });
-  });
-}
-
-/**
- * Returns the fault to report for a dead-letter queue that SQS cannot find.
- *
- * @param redriveTarget The target of the work queue's RedrivePolicy. Tools such as CDK choose their
- *   own name for that queue, and it is probably the dead-letter queue that the user wants.
- */
-export function missingDeadLetterQueueFault(queue: string, redriveTarget?: string): Fault {
-  const message = `the dead-letter queue '${queue}' does not exist or is not visible to these ` +
-    "credentials, so dead-lettering fails and SQS redelivers the message";
-  const permissions = "allow sqs:SendMessage and sqs:GetQueueAttributes on the dead-letter queue";
-  const cure = redriveTarget === undefined || redriveTarget === queue
-    ? `create the queue, or if it exists, ${permissions}`
-    : `create '${queue}', or set deadLetter: "${redriveTarget}" to use the RedrivePolicy's ` +
-      "target instead (this option applies to all of this client's queues). In both cases, " +
-      permissions;
-  return { level: "error", message, cure };
-}
-
-/** Reads the dead-letter queue's name and account from the JSON of a RedrivePolicy. */
-export function parseRedriveTarget(
-  redrivePolicy: string = "",
-): { readonly queue: string; readonly account: string } | undefined {
-  // The policy's only ARN has the form `arn:<partition>:sqs:<region>:<account>:<queue>`.
-  const [, account = "", queue] = /"arn:[^"]*:([^":]*):([^":]+)"/.exec(redrivePolicy) ?? [];
-  return queue === undefined ? undefined : { queue, account };
 }
 
 /** Reads `maxReceiveCount`, which may be a number or a string, from the JSON of a RedrivePolicy. */

@@ -56,6 +56,7 @@ import {
   watchWrites,
   writtenPartitions,
 } from "./internals.ts";
+import { replicationFactorOf } from "../replication.ts";
 
 /**
  * Options for {@linkcode platformaticClient}. They are passed to `@platformatic/kafka` unchanged,
@@ -93,7 +94,6 @@ const WRITE_TIMEOUT_FACTOR = 3;
  * @example Use `@platformatic/kafka` instead of kafkajs
  * ```ts ignore
  * import { kafka, platformaticClient } from "@bq/kafka";
-import { replicationFactorOf } from "../replication.ts";
  *
  * const client = platformaticClient({ bootstrapBrokers: ["localhost:9092"] });
  * const bq = new BabelQueue(kafka({ client }), { queue: "orders" });

@@ -9,8 +9,15 @@ import { systemClock } from "../../../core/clock.ts";
 import { check, equal } from "./assert.ts";
 import { bytes, envelope, text, URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
-import { type Client, eventually, type Fixture } from "./fixture.ts";
+import { type Client, eventually, type Fixture, TIMEOUT_MS } from "./fixture.ts";
 import type { BabelQueueOptions } from "../../../runtime/api/options.ts";
+
+/** Waits for a dead letter that was refused at first. A delayed copy may have replaced its message. */
+async function waitForLateDeadLetter({ bq, events }: Client): Promise<void> {
+  const { writeFailed } = bq.transport.policy;
+  const copyDelayMs = writeFailed.kind === "again" ? 0 : writeFailed.copyDelayMs ?? 0;
+  await events.waitFor("deadLettered", { timeoutMs: copyDelayMs + TIMEOUT_MS });
+}
 
 /**
  * Creates a client whose handler always throws, and publishes one message for it. Parsing and
@@ -156,7 +163,7 @@ export const deadLetterTests: readonly SuiteTest[] = [
         "the number of 'deadLettered' events while writes fail",
       );
       await fixture.harness.failWrites?.(false);
-      await client.events.waitFor("deadLettered");
+      await waitForLateDeadLetter(client);
       await worker.stop();
       equal(
         (await fixture.receiveAndAck(fixture.deadLetterQueue, 1)).length,
@@ -181,7 +188,7 @@ export const deadLetterTests: readonly SuiteTest[] = [
       for (let n = 0; n < 5; n++) await client.bq.publish(`${URN}:other`, {}, { key: `key-${n}` });
       await eventually("5 other messages are handled", () => handledCount === 5);
       await fixture.harness.failWrites?.(false);
-      await client.events.waitFor("deadLettered");
+      await waitForLateDeadLetter(client);
       await worker.stop();
     },
   },

@@ -50,10 +50,10 @@ import {
   withOriginal,
 } from "@bq/core/transport";
 import { setImmediate as yieldToEventLoop } from "node:timers/promises";
-import type { DeadLetterTopics } from "./admin/dead_letter_topics.ts";
 import { fetchUnreadEnds } from "./groups/unread.ts";
 import { CLIENT_ID, type IncomingRecord } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
+import type { DeadLetterTopics } from "./dead_letter_topics.ts";
 import { toConnectionError } from "./errors.ts";
 import { AssignmentCheck, explainUnassignedTopics } from "./groups/assignment_check.ts";
 import { Committer } from "./groups/committer.ts";

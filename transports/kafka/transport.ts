@@ -33,7 +33,7 @@ import {
 import { assertTopic, checkTopicsWith, countQueue, type TopicFinding } from "./admin/admin.ts";
 import type { IncomingRecord, KafkaReader } from "./client.ts";
 import { adaptClient, BrokerConnection } from "./connection.ts";
-import { DeadLetterTopics } from "./admin/dead_letter_topics.ts";
+import { DeadLetterTopics } from "./dead_letter_topics.ts";
 import { diagnose } from "./admin/diagnose.ts";
 import { isProducerStartFailure, toConnectionError, whenReady } from "./errors.ts";
 import type { ReceivedBatch } from "./groups/partition_state.ts";

@@ -24,10 +24,10 @@ const SETUPS = {
   "on": { deadLetter: true },
   "off": { deadLetter: false },
   "delete, on": { deadLetter: true, onUnknownUrn: "delete" },
-  "delete, off": { onUnknownUrn: "delete" },
+  "delete, off": { deadLetter: false, onUnknownUrn: "delete" },
   "release, on": { deadLetter: true, onUnknownUrn: "release" },
-  "release, off": { onUnknownUrn: "release" },
-  "dead_letter, off": { onUnknownUrn: "dead_letter" },
+  "release, off": { deadLetter: false, onUnknownUrn: "release" },
+  "dead_letter, off": { deadLetter: false, onUnknownUrn: "dead_letter" },
   "dead_letter, opted out": { onUnknownUrn: "dead_letter", deadLetter: { queue: null } },
 } as const satisfies { readonly [setup: string]: BabelQueueOptions };
 

@@ -21,7 +21,7 @@ test(
   `nothing is lost when Artemis handlers fail at random, ${MESSAGE_COUNT} messages`,
   async () => {
     await withFixture(broker().url, async (fixture) => {
-      const { bq } = fixture.client({ deadLetter: true, maxAttempts: 3 });
+      const { bq } = fixture.client({ maxAttempts: 3, retry: { baseMs: 0 } });
       const publisher = fixture.client().bq;
       const timesFinished: Map<number, number> = new Map();
       const lastAttempts: Map<number, number> = new Map();

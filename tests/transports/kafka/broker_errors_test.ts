@@ -136,39 +136,6 @@ test(
 );
 
 test(
-  "without retry topics, a failed record blocks its partition until it succeeds, and causes a warning",
-  () =>
-    withGroupFixture(broker(), {}, async (group) => {
-      const queue = await group.newQueue(1);
-      const failingId = 1;
-      const nextId = 2;
-      await group.fixture.write(
-        queue,
-        [failingId, nextId].map((id) => ({ value: SAMPLE_BODY.replace('"id":7', `"id":${id}`) })),
-      );
-      const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 3 });
-      const attempts: number[] = [];
-      const receivedIds: number[] = [];
-      bq.handle(SAMPLE_URN, ({ id }, ctx) => {
-        receivedIds.push(Number(id));
-        attempts.push(ctx.attempt);
-        if (attempts.length <= 2) throw new Error("not yet");
-      });
-      const stop = group.startWorker(bq);
-      await seen.waitFor(() => seen.of("handled").length === 2);
-      await stop();
-      assert.deepEqual(receivedIds, [failingId, failingId, failingId, nextId]);
-      // No retry copy is written, so the attempt number never increases. Contract: K15, K25.
-      assert.deepEqual(attempts, [1, 1, 1, 1]);
-      const failureCount = seen.of("failed").length;
-      assert.ok(failureCount >= 2, `${failureCount} failures were reported`);
-      const warnings = seen.of("warning").map(({ code }) => code);
-      assert.ok(warnings.includes("retryImpossible"), `the warnings were [${warnings}]`);
-    }),
-  { ignore },
-);
-
-test(
   "an oversized publish fails with its size and the limit, and the next publish is stored",
   () =>
     withGroupFixture(broker(), {}, async (group) => {

@@ -1,5 +1,5 @@
 /**
- * Tests the Kafka transport when a topic is missing or recreated, and its shutdown while a write, a
+ * Tests the Kafka transport when a topic is missing, invalid or recreated, and its shutdown while a write, a
  * connect or a group join cannot finish. The source is in `transports/kafka/`: `subscription.ts`,
  * `publisher.ts`, `groups/` and `tiers/reinjector.ts`.
  *
@@ -22,40 +22,6 @@ import { untilTimersEnd } from "../../fixtures/timers.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
-
-test(
-  "messages wait while the dead-letter topic is missing, and are dead-lettered once it is created",
-  () =>
-    withGroupFixture(broker(), {}, async (group) => {
-      const queue = uniqueName();
-      await group.fixture.createTopic(queue, 6);
-      const records = Array.from(
-        { length: 6 },
-        (_, partition) => ({ value: SAMPLE_BODY, partition }),
-      );
-      await group.fixture.write(queue, records);
-      const { bq, seen } = group.client(queue, { maxAttempts: 1, deadLetter: true });
-      bq.handle(SAMPLE_URN, () => {
-        throw new Error("fails");
-      });
-      const stop = group.startWorker(bq, 6);
-      // Wait for one failed write per message.
-      await seen.waitFor(() => seen.of("writeFailed").length >= 6, {
-        timeoutMs: 90_000,
-      });
-      assert.equal(seen.of("deadLettered").length, 0);
-      // Each write must fail before the worker's own timeout for the settlement expires.
-      assert.equal(seen.of("settleFailed").length, 0);
-
-      await group.fixture.createTopic(`${queue}.dlq`, 1);
-      await seen.waitFor(() => seen.of("deadLettered").length >= 6, {
-        timeoutMs: 90_000,
-      });
-      await stop();
-      assert.equal(await group.fixture.committed(group.groupId, queue), 6n);
-    }),
-  { ignore, timeoutMs: 240_000 },
-);
 
 test(
   "an invalid dead-letter topic name emits 'writeFailed' and blocks the partition",

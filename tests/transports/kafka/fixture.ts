@@ -13,7 +13,8 @@ import type { TransportContext, TransportEvent } from "@bq/core/transport";
 import { fieldText } from "../../fixtures/bytes.ts";
 import { context } from "../../fixtures/context.ts";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
-import { awaitTopics, createMissing } from "../../../transports/kafka/admin/admin.ts";
+import { createMissing } from "../../../transports/kafka/admin/admin.ts";
+import { awaitTopics } from "../../../transports/kafka/new_topics.ts";
 import { eventually } from "../../fixtures/harness.ts";
 import kafkajs from "kafkajs";
 

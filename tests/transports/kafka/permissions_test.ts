@@ -36,7 +36,7 @@ const LONG_WAIT = { timeoutMs: 120_000 };
 const retryTiersMs = [100];
 
 const { TOPIC, GROUP } = kafkajs.AclResourceTypes;
-const { READ, WRITE, DESCRIBE } = kafkajs.AclOperationTypes;
+const { READ, WRITE, DESCRIBE, CREATE } = kafkajs.AclOperationTypes;
 
 /** Allows one operation on one topic or group. */
 type Right = readonly [resourceType: number, name: string, operation: number];
@@ -51,8 +51,17 @@ function tokenOf(user: string, lifetimeMs: number = 3_600_000): string {
 }
 
 /** Creates a user with exactly these rights, and returns the user's name. */
-async function createUser({ fixture }: GroupFixture, rights: readonly Right[]): Promise<string> {
+async function createUser(group: GroupFixture, rights: readonly Right[]): Promise<string> {
   const user = uniqueName("user");
+  await grant(group, user, rights);
+  return user;
+}
+
+async function grant(
+  { fixture }: GroupFixture,
+  user: string,
+  rights: readonly Right[],
+): Promise<void> {
   const admin = fixture.kafka.admin() as unknown as Admin;
   await admin.connect();
   await admin.createAcls({
@@ -68,7 +77,6 @@ async function createUser({ fixture }: GroupFixture, rights: readonly Right[]): 
   }).finally(() => admin.disconnect());
   // The broker applies changes in order, so the ACLs are in force once this topic exists.
   await fixture.createTopic(uniqueName("marker"), 1);
-  return user;
 }
 
 const clients: Readonly<Record<string, (token: () => string) => KafkaOptions>> = {
@@ -143,7 +151,7 @@ for (const [name, optionsOf] of Object.entries(clients)) {
         ...[queue, tier, deadLetterTopic].map((topic): Right => [TOPIC, topic, WRITE]),
         ...[group.groupId, group.reinjectGroupId].map((id): Right => [GROUP, id, READ]),
       ], { reinject: true });
-      const { bq, seen } = group.client(queue, { maxAttempts: 2, deadLetter: true }, transport);
+      const { bq, seen } = group.client(queue, { maxAttempts: 2 }, transport);
       const attempts: number[] = [];
       bq.handle(SAMPLE_URN, (_, { attempt }) => {
         attempts.push(attempt);
@@ -157,6 +165,35 @@ for (const [name, optionsOf] of Object.entries(clients)) {
       );
       assert.deepEqual(attempts, [1, 2]);
       assert.deepEqual(seen.of("warning"), []);
+    },
+  );
+
+  aclTest(
+    `${name}: a record stays until the worker has the rights to create and write its dead-letter topic`,
+    async (group, queue) => {
+      const deadLetter = uniqueName("dead");
+      const user = await createUser(group, [[TOPIC, queue, READ], [GROUP, group.groupId, READ]]);
+      const transport = group.transport({ ...optionsOf(() => tokenOf(user)), retryTiersMs: [] });
+      const { bq, seen } = group.client(queue, { deadLetter }, transport);
+      const awaitRefusal = (advice: string) =>
+        seen.waitFor(
+          (event) => event.type === "writeFailed" && event.error.message.includes(advice),
+          LONG_WAIT,
+        );
+      await group.fixture.write(queue, [{ value: "not JSON" }]);
+      const stop = group.startWorker(bq.handle(SAMPLE_URN, () => {}));
+      await awaitRefusal(`the right Write on the topic '${deadLetter}'`);
+
+      await grant(group, user, [[TOPIC, deadLetter, WRITE]]);
+      await awaitRefusal("the right Create on that topic");
+      assert.equal(bq.health().ok, true);
+      assert.equal(await group.fixture.committed(group.groupId, queue), 0n);
+
+      await grant(group, user, [[TOPIC, deadLetter, CREATE]]);
+      await seen.waitFor("deadLettered", LONG_WAIT);
+      await stop();
+      assert.equal((await group.fixture.read(deadLetter)).length, 1);
+      assert.equal(await group.fixture.committed(group.groupId, queue), 1n);
     },
   );
 

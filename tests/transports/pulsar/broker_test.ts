@@ -9,6 +9,7 @@
 
 import "./cases/contract.ts";
 import "./cases/subscription_types.ts";
+import "./cases/failing_messages.ts";
 import "./cases/prefetch.ts";
 import "./cases/window.ts";
 import "./cases/crashes.ts";

@@ -69,7 +69,7 @@ scenarioTest(
   "pulsar: each of 10,000 messages that fail at random either succeeds once or is dead-lettered once",
   async (scenario) => {
     const messages = 10_000;
-    const client = scenario.client({ deadLetter: true, maxAttempts: 3, concurrency: 32 });
+    const client = scenario.client({ maxAttempts: 3, retry: { baseMs: 0 }, concurrency: 32 });
     const failures = new Map<number, number>();
     const handled = new Map<number, number>();
     // A seeded generator of numbers between 0 and 1.

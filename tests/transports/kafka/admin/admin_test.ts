@@ -15,7 +15,7 @@ import { kafka, type KafkaClient, kafkajsClient, platformaticClient } from "@bq/
 import { fakeClock } from "@bq/core/testing";
 import { type Clock, sleep, systemClock } from "@bq/core/transport";
 import { context } from "../../../fixtures/context.ts";
-import { awaitTopics } from "../../../../transports/kafka/admin/admin.ts";
+import { awaitTopics } from "../../../../transports/kafka/new_topics.ts";
 import { AdminPool } from "../../../../transports/kafka/clients/kafkajs/admin_pool.ts";
 import type {
   KafkajsAdmin,

@@ -31,12 +31,11 @@ test(
     assertFaults(await faultsOf(transport, "orders"));
     assert.deepEqual((await Array.fromAsync(transport.queues!())).sort(), ["orders", "orders.dlq"]);
 
-    // No topics were created for "mail".
+    // No topics were created for "mail". A worker would create the dead-letter topic itself.
     assertFaults(
       await faultsOf(transport, "mail"),
       /^error topics: .*mail' does not/,
       /^error topics: .*retry\.1' does not/,
-      /^error deadLetterQueue/,
     );
 
     const withoutTiers = await openWith("");

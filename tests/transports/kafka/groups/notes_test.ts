@@ -48,11 +48,8 @@ function messagesWithKeys(
   return keys.map((key, n) => ({ message: URN, data: { n }, key }));
 }
 
-/** Returns the warning codes, except the two that the minimal options of these tests cause. */
 function warningCodes(seen: RecordedClient["seen"]): string[] {
-  return seen.of("warning").map(({ code }) => code).filter((code) =>
-    code !== "deadLetterNotSet" && code !== "retryImpossible"
-  );
+  return seen.of("warning").map(({ code }) => code);
 }
 
 function testWithGroup(title: string, work: (group: GroupFixture) => Promise<void>): void {

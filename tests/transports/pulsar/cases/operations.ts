@@ -184,17 +184,17 @@ const REFUSED_WRITES = [
 ];
 
 for (const { write, maxAttempts } of REFUSED_WRITES) {
-  it(`a refused ${write} is reported, and the broker redelivers the original`, async (fixture) => {
+  it(`a refused ${write} is reported, and the broker redelivers the original if it takes no copy`, async (fixture) => {
     await fixture.send(SAMPLE_BODY);
     // The broker refuses a copy as too large, after which the worker tries the dead-letter queue.
-    // So that queue has to refuse writes in both cases.
+    // A refused dead letter is in turn replaced by a copy. So both queues have to refuse writes.
     await fixture.forbidDead();
-    if (write === "retry copy") await failSending(fixture.place, fixture.queue, true);
-    const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts });
+    await failSending(fixture.place, fixture.queue, true);
+    const { bq, seen } = fixture.client({ maxAttempts });
     bq.handle(SAMPLE_URN, () => Promise.reject(new Error("boom")));
     const run = bq.run();
-    // The second failure shows that the original was redelivered.
-    await seen.waitFor(() => seen.of("writeFailed").length >= 2);
+    // The second requeue shows that the original was redelivered.
+    await seen.waitFor(() => seen.of("returned").length >= 2);
     await bq.close();
     await run;
     assert.deepEqual(seen.of("retried"), []);

@@ -6,9 +6,9 @@
  */
 
 import { ConnectionError, firstOf, type PublishOutcome } from "@bq/core/transport";
-import type { KafkaClient } from "../client.ts";
-import { CREATE_TOPIC_ADVICE, isNotAuthorized, textOf } from "../errors.ts";
-import { awaitTopics, DEAD_LETTER_SETTINGS } from "./admin.ts";
+import type { KafkaClient } from "./client.ts";
+import { CREATE_TOPIC_ADVICE, isNotAuthorized, textOf } from "./errors.ts";
+import { awaitTopics, DEAD_LETTER_SETTINGS } from "./new_topics.ts";
 
 /** The dead-letter topics that one transport writes to. */
 export class DeadLetterTopics {

@@ -14,6 +14,7 @@
  * | --------------------------------------- | ------------------------------------------------- |
  * | `ack`, `drop`                           | acknowledged after a success, or without one      |
  * | `retry n`                               | retried with an attempt count of n                |
+ * | `again n`                               | the same, but the worker runs the attempt itself  |
  * | `failed n`, `unknown_urn n`, `poison n` | dead-lettered with that reason and n attempts     |
  * | `raw`                                   | dead-lettered with the body unchanged             |
  * | `native`                                | moved to the broker's own dead-letter queue       |

@@ -220,10 +220,10 @@ decisionTable(
   `
 |                    | on            | off        | null       | delete on | delete off | release on    | release off | dead_letter off | dead_letter null |
 | ok                 | ack |
-| fails 1/3          | return +1s |
+| fails 1/3          | again 1 |
 | fails 3/3          | failed 3      | drop       | drop       | failed 3  | drop       | failed 3      | drop        | failed 3        | drop             |
 | fails for good 1/3 | failed 1      | drop       | drop       | failed 1  | drop       | failed 1      | drop        | failed 1        | drop             |
-| unknown URN 1/3    | return +1s    | return +1s | return +1s | drop      | drop       | return +1s    | return +1s  | unknown_urn 0   | drop             |
+| unknown URN 1/3    | again 1       | again 1    | again 1    | drop      | drop       | again 1 +1s   | again 1 +1s | unknown_urn 0   | drop             |
 | unknown URN 3/3    | unknown_urn 3 | drop       | drop       | drop      | drop       | unknown_urn 3 | drop        | unknown_urn 2   | drop             |
 | poison 1/3         | poison 0      | drop       | drop       | drop      | drop       | poison 0      | drop        | poison 0        | drop             |
 | poison 3/3         | poison 2      | drop       | drop       | drop      | drop       | poison 2      | drop        | poison 2        | drop             |

@@ -90,13 +90,14 @@ export function backoffWith(
 }
 
 /** Formats a decision as a cell of `decision_table.ts`, such as `retry 1 +1s` or `failed 3`. */
-export function describeDecision(outcome: Outcome, { settlement, localDelayMs }: Decision): string {
+export function describeDecision(outcome: Outcome, decision: Decision): string {
+  const { settlement, localDelayMs, isInPlace } = decision;
   const localDelay = localDelayMs === 0 ? "" : ` +${localDelayMs / 1000}s`;
   switch (settlement.kind) {
     case "ack":
       return (outcome.kind === "handled" ? "ack" : "drop") + localDelay;
     case "retry":
-      return `retry ${settlement.attempts}${localDelay}`;
+      return `${isInPlace ? "again" : "retry"} ${settlement.attempts}${localDelay}`;
     case "deadLetter":
       return settlement.reason === "gated"
         ? `raw${localDelay}`

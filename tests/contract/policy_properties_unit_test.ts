@@ -58,7 +58,7 @@ const optionSets: fc.Arbitrary<DecideOptions> = fc.record({
   deadLetterQueue: fc.constantFrom(undefined, null, "graveyard"),
   deadLetterSuffix: fc.constantFrom(undefined, "-bad"),
   retry: fc.record({
-    baseMs: durationsMs,
+    baseMs: fc.option(durationsMs, { nil: undefined }),
     multiplier: fc.double({ min: 1, max: 100, noNaN: true }),
     maxMs: durationsMs,
     jitter: fc.constantFrom("none", "full"),
@@ -120,9 +120,7 @@ test("decide() keeps every wait finite and every local delay within retry.maxLoc
   assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     const { settlement, localDelayMs, requestedMs } = decide(outcome, delivery, policy, options);
     // The pause after a failed write comes from the policy, and may exceed `maxLocalDelayMs`.
-    // A retry on a broker that cannot retry is treated as a failed write.
-    const isFailedWrite = outcome.kind === "writeFailed" ||
-      (policy.retry === "impossible" && settlement.kind === "return");
+    const isFailedWrite = outcome.kind === "writeFailed";
     const limitMs = isFailedWrite ? policy.writeFailed.localDelayMs : options.retry.maxLocalDelayMs;
     const localReport = `${broker}: the local delay is ${localDelayMs} ms`;
     assert(Number.isInteger(localDelayMs) && localDelayMs >= 0, localReport);
@@ -209,11 +207,12 @@ test("decide() ignores the attempt count and maxAttempts for a gated message (G2
   });
 });
 
-test("decide() neither retries nor releases a message on a broker that cannot retry", () => {
+test("decide() runs a retry in the worker exactly if the broker cannot retry, and never releases there (K25)", () => {
   assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
+    const { settlement, isInPlace = false } = decide(outcome, delivery, policy, options);
+    assert.equal(isInPlace, policy.retry === "impossible" && settlement.kind === "retry", broker);
     if (policy.retry === "possible") return;
-    const { settlement } = decide(outcome, delivery, policy, options);
-    assert.notEqual(settlement.kind, "retry", broker);
+    if (settlement.kind === "retry") assert.equal(settlement.delayMs, 0, broker);
     assert.notEqual(settlement.kind, "release", broker);
   });
 });

@@ -170,7 +170,7 @@ for (const { broker, policy, deadLetterQueue, eventWithoutDlq } of GATING_BROKER
   if (eventWithoutDlq !== null) {
     test(`${broker}: a gated message is ${eventWithoutDlq} if deadLetter is off`, async () => {
       await withFixture(
-        { onUnknownUrn: "release" },
+        { onUnknownUrn: "release", deadLetter: false },
         succeedingHandler,
         async ({ bq, transport, seen, calls }) => {
           await inject(bq, QUEUE, SAMPLE_BODY);

@@ -349,13 +349,17 @@ test("a failed message is retried at the back of the queue, and dead-lettered af
 });
 
 test("poison is delivered maxAttempts times and then dropped, if deadLetter is off", async () => {
-  await withFixture({}, succeedingHandler, async ({ bq, seen, transport, calls }) => {
-    await inject(bq, QUEUE, "not json");
-    const counts = await bq.consume(UNTIL_EMPTY);
-    assert.equal(counts.dropped, 1);
-    assert.deepEqual(seen.of("poison").map(({ attempt }) => attempt), [1, 2, 3]);
-    assert.deepEqual(seen.of("dropped").map(({ reason }) => reason), ["poison"]);
-    assert.equal(calls.length, 0);
-    assert.deepEqual(await transport.size(QUEUE), { ready: 0, delayed: 0, inFlight: 0 });
-  });
+  await withFixture(
+    { deadLetter: false },
+    succeedingHandler,
+    async ({ bq, seen, transport, calls }) => {
+      await inject(bq, QUEUE, "not json");
+      const counts = await bq.consume(UNTIL_EMPTY);
+      assert.equal(counts.dropped, 1);
+      assert.deepEqual(seen.of("poison").map(({ attempt }) => attempt), [1, 2, 3]);
+      assert.deepEqual(seen.of("dropped").map(({ reason }) => reason), ["poison"]);
+      assert.equal(calls.length, 0);
+      assert.deepEqual(await transport.size(QUEUE), { ready: 0, delayed: 0, inFlight: 0 });
+    },
+  );
 });

@@ -185,12 +185,15 @@ export const checkKafkaRetry: CaseCheck = async (item, suite, servers) => {
     const queue = await group.newQueue();
     await group.fixture.write(queue, [{ value: body, headers: { "bq-attempts": `${attempts}` } }]);
     const { bq } = group.client(queue, { deadLetter: true, maxAttempts: 100 });
+    const expected = member(value, "expect");
+    const stop = new AbortController();
     bq.handle(JSON.parse(textOf(body)).job, () => {
+      // Without tiers, the worker would run all the attempts itself. A stop requeues the record.
+      if (expected === "reject") stop.abort();
       throw new Error("fails");
     });
-    await bq.consume({ maxMessages: 1, waitMs: 20_000 });
+    await bq.consume({ maxMessages: 1, waitMs: 20_000, signal: stop.signal });
     await bq.close();
-    const expected = member(value, "expect");
     if (expected === "reject") {
       const settlement = { kind: "retry", body, attempts: attempts + 1, delayMs: 0 } as const;
       const subscription = await group.subscribeTo(queue);

@@ -157,11 +157,11 @@ export function gatedBodies({ parent }: SuiteCase): string[] {
   });
 }
 
-/** Returns the client options for a `version_gate_*` case. `off` leaves `deadLetter` unset. */
+/** Returns the client options for a `version_gate_*` case. */
 export function gatedOptions(value: JsonRecord): BabelQueueOptions {
   const strategy = member(value, "on_unknown_urn");
   return {
-    ...(string(value, "dead_letter") === "on" ? { deadLetter: true } : {}),
+    deadLetter: isOn(string(value, "dead_letter")),
     ...(strategy === undefined ? {} : { onUnknownUrn: strategyOf(strategy) }),
   };
 }

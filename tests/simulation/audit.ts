@@ -65,13 +65,34 @@ export function checkRunEnded(process: Process, run: Run): void {
 
 /** Checks a process's workers between two steps, when nothing but timers is pending. */
 export function checkIdleWorkers(process: Process): void {
-  for (const health of process.client.health().queues) {
+  const { queues, reasons } = process.client.health();
+  checkReadyDespiteRefusedLetters(process, reasons);
+  for (const health of queues) {
     if (health.state === "working") checkFreeSlotsAreRequested(process, health);
     if (health.state === "stopping") checkNoLocalDelays(process, health);
     checkNoDeliveryForgotten(process, health);
     const newest = process.flow && currentSubscriptions(process, health.queue).at(-1);
     if (newest && health.state !== "stopping") checkIdleWorker(process, newest, health);
   }
+}
+
+/**
+ * Checks that only a refused copy makes a worker unready. No history refuses enough dead letters
+ * to keep a worker from receiving.
+ */
+function checkReadyDespiteRefusedLetters(
+  { name, transport, simulated }: Process,
+  reasons: readonly string[],
+): void {
+  const reason = reasons.find((text) => text.includes("cannot write"));
+  if (reason === undefined) return;
+  const hasRefusedCopy = transport.subscriptions.flatMap(({ delivered }) => delivered)
+    .flatMap(({ settles }) => settles)
+    .some(({ answer, settlement }) =>
+      answer === "write failed" && settlement.kind !== "deadLetter"
+    );
+  if (hasRefusedCopy) return;
+  simulated.log.violation("a refused dead letter leaves a worker ready", `${name}: ${reason}`);
 }
 
 /** Returns the subscriptions of the current `run` or `consume` call on a queue. */
@@ -124,12 +145,20 @@ function isBusy({ receives, closed, delivered, host }: SimSubscription): boolean
     delivered.some((record) => record.isActive(host.simulated.time.nowMs));
 }
 
-/** Checks that a stopping worker no longer keeps any message in memory to wait out a delay. */
-function checkNoLocalDelays(
-  { name, simulated }: Process,
-  { queue, delayedLocally }: QueueHealth,
-): void {
-  if (delayedLocally > 0) {
+/**
+ * Checks that a stopping worker no longer keeps any message in memory to wait out a delay. In-place
+ * retries go on only in a `consume` that nobody has stopped, or where a requeue would count as a
+ * delivery, because a stop there runs the waiting messages.
+ */
+function checkNoLocalDelays(process: Process, { queue, delayedLocally }: QueueHealth): void {
+  const { name, simulated, runs } = process;
+  const isEndingByItself = [...runs].some(({ forcible, call }) =>
+    !forcible && call.bounds.length === 0
+  );
+  const runsWaiting = isEndingByItself || simulated.plan.policy.returnCounts;
+  const inPlaceRetries = currentSubscriptions(process, queue)
+    .flatMap(({ delivered }) => delivered.filter(({ awaitsRetry }) => awaitsRetry));
+  if (delayedLocally > (runsWaiting ? inPlaceRetries.length : 0)) {
     simulated.log.violation(
       "no local delay after the end of receiving",
       `${name}: ${delayedLocally} on ${queue}`,
@@ -221,11 +250,12 @@ const END_EVENTS: readonly string[] = [
 export function checkEndEvents(process: Process): void {
   const { events, unfinished, transport, name, simulated } = process;
   const emittedCount = END_EVENTS.reduce((sum, type) => sum + (events.get(type) ?? 0), 0);
-  const expectedRanges = transport.subscriptions.flatMap((subscription) =>
-    subscription.delivered.map(expectedEndEventRange)
-  );
-  const min = expectedRanges.reduce((sum, { least }) => sum + least, 0);
-  const max = expectedRanges.reduce((sum, { most }) => sum + most, 0);
+  const deliveries = transport.subscriptions.flatMap(({ delivered }) => delivered);
+  const expectedRanges = deliveries.map(expectedEndEventRange);
+  // Each in-place retry emits one more `retried` or `released`.
+  const inPlaceCount = deliveries.reduce((sum, { inPlaceRetries }) => sum + inPlaceRetries, 0);
+  const min = expectedRanges.reduce((sum, { least }) => sum + least, inPlaceCount);
+  const max = expectedRanges.reduce((sum, { most }) => sum + most, inPlaceCount);
   const detail = `${name}: ${emittedCount} emitted, ${unfinished} unfinished, of ${min} to ${max}`;
   if (emittedCount > max) simulated.log.violation("an end is emitted once", detail);
   if (emittedCount + unfinished < min) simulated.log.violation("every end is emitted", detail);

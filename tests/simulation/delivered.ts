@@ -16,6 +16,7 @@ import type { BabelQueueOptions } from "../../mod.ts";
 import type { Delivery, Settlement } from "../../transports/kit/transport.ts";
 import { reconcile } from "../../core/attempts.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
+import type { DefaultBackoff } from "./backoff_rules.ts";
 import type { Stored } from "./broker.ts";
 import { LeaseMonitor } from "./lease_monitor.ts";
 import type { Host } from "./simulated_broker.ts";
@@ -26,6 +27,8 @@ import { attemptsOf, type MessageKind } from "./message.ts";
 export interface SettleCall {
   readonly settlement: Settlement;
   readonly atMs: number;
+  /** True if it is the delayed copy that follows a refused dead letter. */
+  readonly replacesDeadLetter: boolean;
   /** True if it acknowledges a message whose handler returned. */
   readonly handled: boolean;
   /**
@@ -64,10 +67,16 @@ export interface HandlerCall {
   inCall?: object;
   /** True if that call threw for a batch of several, so this message may be run again alone. */
   batchThrew?: boolean;
+  /** True once the worker has begun to retry the message in place, after this call. */
+  isRetriedInPlace?: boolean;
 }
 
-/** Returns true if the options turn dead-lettering off. */
-export function isDeadLetterOff({ onUnknownUrn, deadLetter }: BabelQueueOptions): boolean {
+/** Returns true if the worker writes no dead letters. By default, only on Service Bus. */
+export function isDeadLetterOff(
+  options: BabelQueueOptions,
+  { exhaustedOff }: SettlementPolicy,
+): boolean {
+  const { onUnknownUrn, deadLetter = exhaustedOff !== "native" } = options;
   return (typeof deadLetter === "object" && deadLetter.queue === null) ||
     (!deadLetter && onUnknownUrn !== "dead_letter");
 }
@@ -78,8 +87,19 @@ export class Delivered {
   readonly item: Stored;
   /** The message's kind, except that `bare` (no attempt count) becomes `poison` or `foreign`. */
   readonly kind: Exclude<MessageKind, "bare">;
-  /** The number of earlier deliveries, as the worker must compute it from the body and metadata. */
-  readonly reconciled: number;
+  /**
+   * The number of earlier attempts: those that the worker must compute from the body and metadata,
+   * plus those that it has retried in place.
+   */
+  reconciled: number;
+  /** How often the worker has retried or released it in place. See `backoff_rules.ts`. */
+  inPlaceRetries = 0;
+  /** True while it waits in the worker for an in-place retry. */
+  awaitsRetry = false;
+  /** True if the worker has put off its first settlement to spend a delay. */
+  isInLocalDelay = false;
+  /** Set if its latest outcome is a failure to which the default backoff applies. */
+  defaultBackoff: DefaultBackoff | undefined;
   /** When the worker believes that the lease expires, in virtual time. Infinity without a lease. */
   leaseEndMs: number = Infinity;
   /** True once the transport has told the worker that the lease is lost. */
@@ -121,7 +141,8 @@ export class Delivered {
     const { missingAttempts, brokerCount, returnsInPlace, exhaustedOff } = simulated.plan.policy;
     this.mayKeepPlace = returnsInPlace === true;
     this.#maxAttempts = options.maxAttempts ?? 3;
-    this.#keepsDeadLetters = !isDeadLetterOff(options) || exhaustedOff === "native";
+    this.#keepsDeadLetters = !isDeadLetterOff(options, simulated.plan.policy) ||
+      exhaustedOff === "native";
     this.#brokerCount = brokerCount;
     const { kind } = item.message;
     const bareIsPoison = options.strict === true || missingAttempts === "poison";

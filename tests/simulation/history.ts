@@ -12,6 +12,7 @@
  */
 
 import { checkEndEvents, checkIdleWorkers, checkStillClean } from "./audit.ts";
+import { observeMove } from "./backoff_rules.ts";
 import { NATIVE_DLQ } from "./broker.ts";
 import { simulateFeatures } from "./features/history.ts";
 import { checkingMoves } from "./moves.ts";
@@ -54,10 +55,12 @@ export async function simulate(
   const simulated = createSimulation(seed, traced, kind);
   const { log, time } = simulated;
   if (traced) logPlan(simulated);
+  const script = new Script(simulated);
   const rejections = await collectUnhandledRejections(() =>
     checkingMoves(
       (move) => log.violation("a delivery moves by its table", move),
-      () => runPhases(simulated),
+      () => runPhases(simulated, script),
+      (active, state) => observeMove(script.processes, active, state),
     ).catch((error) => logUnexpectedError(simulated, error))
   );
   for (const error of rejections) log.violation("every rejection is handled", describeError(error));
@@ -72,9 +75,8 @@ function describeError(error: unknown): string {
   return error instanceof Error ? error.stack ?? error.message : String(error);
 }
 
-async function runPhases(simulated: Simulation): Promise<void> {
+async function runPhases(simulated: Simulation, script: Script): Promise<void> {
   const { plan, time, faults, broker, log } = simulated;
-  const script = new Script(simulated);
   script.scheduleEvents();
   time.afterStep = (): void => {
     if (time.steps % STEPS_PER_WORKER_CHECK > 0) return;

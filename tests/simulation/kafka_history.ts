@@ -84,8 +84,8 @@ class History {
   readonly #seen: Set<string> = new Set();
   readonly #order: "key" | "partition";
   readonly #commitMode: "background" | "each";
-  /** What becomes of a failed job: it is requeued, dead-lettered, or sent to a retry topic. */
-  readonly #failureRoute: "return" | "deadLetter" | "retry";
+  /** What becomes of a failed job: it is retried in the worker, dead-lettered, or sent to a tier. */
+  readonly #failureRoute: "inPlace" | "deadLetter" | "retry";
   readonly #concurrency: number;
   /** True if nothing fails. Workers only start, stop and rebalance, so no job may run twice. */
   readonly #isFaultless: boolean;
@@ -103,7 +103,7 @@ class History {
     const commitsEach = this.#order === "partition" && !this.#isFaultless &&
       !this.#fillsWindow && chance.hits(0.3);
     this.#commitMode = commitsEach ? "each" : "background";
-    this.#failureRoute = chance.pick(["return", "return", "deadLetter", "retry"] as const);
+    this.#failureRoute = chance.pick(["inPlace", "inPlace", "deadLetter", "retry"] as const);
     this.#concurrency = chance.pick([1, 3, 8, 20]);
     if (!this.#isFaultless) {
       this.#handlerFailRate = this.#fillsWindow ? 0.002 : chance.pick([0, 0.05, 0.2]);
@@ -233,7 +233,6 @@ class History {
       queue: TOPIC,
       clock,
       random: () => this.#chance.next(),
-      deadLetter: true,
       maxAttempts: this.#failureRoute === "deadLetter" ? 1 : 3,
       onEvent: (event) => {
         const kind = event.type === "warning" ? event.code : event.type;

@@ -16,7 +16,7 @@ export function mayDrop(
   delivered: Delivered,
 ): boolean {
   const { onUnknownUrn = "fail", maxAttempts = 3 } = options;
-  const deadLetterOff = isDeadLetterOff(options);
+  const deadLetterOff = isDeadLetterOff(options, policy);
   // `reconciled` is the number of earlier deliveries.
   const isLastAttempt = delivered.reconciled + 1 >= maxAttempts;
   // `exhaustedOff`, `poison.off` and `gatedOff` say what the transport does without dead letters.

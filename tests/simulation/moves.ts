@@ -23,9 +23,17 @@ export const MOVES: Readonly<Record<ActiveDeliveryState, readonly ActiveDelivery
   awaitingStore: ["ready"],
   awaitingClaim: ["ready"],
   awaitingGate: ["ready"],
-  deciding: ["settling", "delayedLocally", "awaitingRoom", "awaitingGate", "running"],
+  deciding: [
+    "settling",
+    "delayedLocally",
+    "awaitingRoom",
+    "awaitingRetry",
+    "awaitingGate",
+    "running",
+  ],
   delayedLocally: ["settling"],
   awaitingRoom: ["settling", "ready"],
+  awaitingRetry: ["ready", "deciding"],
   settling: ["settling", "deciding"],
   gone: [],
 };
@@ -39,14 +47,20 @@ function isAllowed(from: ActiveDeliveryState, to: ActiveDeliveryState): boolean 
     (to === "deciding" && STATES_IN_TABLE_ORDER.indexOf(from) < STATES_IN_TABLE_ORDER.indexOf(to));
 }
 
-/** Patches `ActiveDelivery.moveTo` while `work` runs, in order to report every illegal move. */
+/**
+ * Patches `ActiveDelivery.moveTo` while `work` runs, in order to report every illegal move.
+ *
+ * @param beforeMove Called before each move, legal or not.
+ */
 export async function checkingMoves<T>(
   onIllegalMove: (move: string) => void,
   work: () => Promise<T>,
+  beforeMove?: (active: ActiveDelivery, state: ActiveDeliveryState) => void,
 ): Promise<T> {
   const { moveTo } = ActiveDelivery.prototype;
   ActiveDelivery.prototype.moveTo = function (this: ActiveDelivery, state) {
     if (!isAllowed(this.state, state)) onIllegalMove(`${this.state} to ${state}`);
+    beforeMove?.(this, state);
     moveTo.call(this, state);
   };
   try {

@@ -144,6 +144,7 @@ export function drawPlan(chance: Chance): Plan {
     brokerCount: brokerCountFor(counting, returnCounts),
     returnCounts,
     returnsInPlace,
+    isVolatile: false, // The simulated broker outlives every process.
     maxLookAhead: prefetches ? chance.pick([2, 6]) : 0,
   };
   const broker: BrokerPlan = {
@@ -201,8 +202,9 @@ function drawOptions(chance: Chance, isLongRun: boolean): BabelQueueOptions {
 }
 
 function drawRetry(chance: Chance): RetryOptions {
+  const baseMs = chance.pick([0, undefined, 10, 1_000]);
   return {
-    baseMs: chance.pick([0, 0, 10, 1_000]),
+    ...(baseMs === undefined ? {} : { baseMs }),
     multiplier: chance.pick([1, 2]),
     maxMs: chance.pick([0, 5_000]),
     jitter: chance.pick(["none", "full"] as const),

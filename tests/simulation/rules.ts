@@ -10,7 +10,9 @@
  */
 
 import type { Settlement } from "../../transports/kit/transport.ts";
+import { checkDefaultBackoff } from "./backoff_rules.ts";
 import type { Delivered, HandlerCall, SettleCall } from "./delivered.ts";
+import { serialOf } from "./message.ts";
 import { checkSettlement } from "./settlement_rules.ts";
 import type { SimSubscription } from "./subscription.ts";
 import type { Host } from "./simulated_broker.ts";
@@ -116,16 +118,31 @@ export class Rules {
 
     // A delivery is settled once, unless the write of its copy or dead letter fails. The worker may
     // then repeat that write if the policy is `again`. It may also fall back, once, to a settlement
-    // that keeps the original message: `return` or `leave`.
+    // that keeps the original message: `return` or `leave`. On Pulsar's shared subscriptions, it
+    // first tries to replace a refused dead letter with a delayed copy.
     const previous = delivered.settles.at(-1);
     const { writeFailed, shutdown } = simulated.plan.policy;
     const isRepeatedWrite = writeFailed.kind === "again" && previous?.answer === "write failed" &&
       describe(previous.settlement) === describe(settlement);
-    const hasNotFallenBack = delivered.settles.every(({ settlement }) =>
-      describe(settlement) === describe(previous!.settlement)
-    );
+    const hasNotFallenBack = previous?.replacesDeadLetter ||
+      delivered.settles.every(({ settlement }) =>
+        describe(settlement) === describe(previous!.settlement)
+      );
+    const copyDelayMs = writeFailed.kind === "again" ? undefined : writeFailed.copyDelayMs;
+    const needsCopy = copyDelayMs !== undefined && previous?.answer === "write failed" &&
+      previous.settlement.kind === "deadLetter" && delivered.kind !== "gated" &&
+      !delivered.neverSettled;
+    // A shutdown ends receiving, and has no time for the copy.
+    const replacesDeadLetter = needsCopy &&
+      (settlement.kind === "retry" || !subscription.options.receiving.aborted);
     if (isRepeatedWrite) {
       // The same write may be repeated any number of times.
+    } else if (replacesDeadLetter) {
+      simulated.log.seen.add("copy for a refused dead letter");
+      const isDelayedCopy = settlement.kind === "retry" && settlement.delayMs === copyDelayMs &&
+        settlement.attempts === delivered.reconciled &&
+        serialOf(settlement.body) === delivered.item.message.serial;
+      if (!isDelayedCopy) this.reportViolation("a copy replaces a refused dead letter", callText);
     } else if (previous && (previous.answer !== "write failed" || !hasNotFallenBack)) {
       this.reportViolation(
         "no second settle",
@@ -143,9 +160,13 @@ export class Rules {
         settlement,
         (rule, detail) => this.reportViolation(rule, `${callText}${detail}`),
       );
+      if (settlement.kind === "retry") {
+        checkDefaultBackoff(subscription, delivered, settlement.delayMs);
+      }
     }
     const call: SettleCall = {
       settlement,
+      replacesDeadLetter,
       atMs: simulated.time.nowMs,
       handled: settlement.kind === "ack" && delivered.handler?.state === "returned",
       unclear: delivered.endsLate(simulated.time),
@@ -251,8 +272,10 @@ export class Rules {
     const { simulated, name } = this.#host;
     const { nowMs } = simulated.time;
     simulated.log.step(name, `handler of ${delivered}, attempt ${attempt}`);
-    // A handler may run again after a `DependencyError` (`held`), a 429 or a failed circuit probe.
-    if (delivered.handler && !delivered.handler.held && !delivered.wasTurnedAway(nowMs)) {
+    // A handler may run again after a `DependencyError` (`held`), a 429, a failed circuit probe
+    // or an in-place retry.
+    const { handler: last } = delivered;
+    if (last && !last.held && !last.isRetriedInPlace && !delivered.wasTurnedAway(nowMs)) {
       this.reportViolation("one handler a delivery", String(delivered));
     }
     // Once the faults are off (`healed`), a last worker also handles the unknown URN.

@@ -5,8 +5,9 @@
  * @module
  */
 
+import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
-import type { Delivered } from "./delivered.ts";
+import { type Delivered, isDeadLetterOff } from "./delivered.ts";
 import { mayDrop } from "./may_drop.ts";
 import { attemptsOf, recordedAttemptsOf, serialOf } from "./message.ts";
 import type { Host } from "./simulated_broker.ts";
@@ -80,6 +81,9 @@ export function checkSettlement(
       }
       return reportViolation("no acknowledgement without a reason", "");
     case "retry": {
+      if (simulated.plan.policy.retry === "impossible") {
+        reportViolation("no retry that the broker cannot take", "");
+      }
       const attemptsInBody = attemptsOf(settlement.body);
       const expectedInBody = delivered.kind === "poison"
         ? attemptsOf(delivery.body)
@@ -97,6 +101,13 @@ export function checkSettlement(
       return;
     }
     case "deadLetter":
+      // Redis dead-letters poison whatever the options say.
+      if (
+        isDeadLetterOff(options, simulated.plan.policy) &&
+        !isAlwaysKept(delivered, simulated.plan.policy)
+      ) {
+        reportViolation("no record while dead letters are off", "");
+      }
       if (serialOf(settlement.record) !== message.serial) {
         reportViolation("a record is the message", "");
       }
@@ -107,6 +118,10 @@ export function checkSettlement(
     default:
       return;
   }
+}
+
+function isAlwaysKept({ kind }: Delivered, { poison }: SettlementPolicy): boolean {
+  return kind === "poison" && poison.off === "deadLetter";
 }
 
 /**

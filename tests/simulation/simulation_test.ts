@@ -73,6 +73,10 @@ test(
       ...FAULTS.map((fault) => `fault ${fault}`),
       ...SETTLEMENT_KINDS.map((settlement) => `settlement ${settlement}`),
       ...EVENTS.map((event) => `event ${event}`),
+      "default backoff in the worker",
+      "default backoff in the broker",
+      "retry in place",
+      "copy for a refused dead letter",
     ]);
     // The rarest fault occurs in one of 250 histories.
     for (let seed = 1; seed <= 2_000 && unseenLabels.size > 0; seed++) {
@@ -199,7 +203,8 @@ test("the state table in active_delivery.ts lists the same transitions that the 
   // Read the `text` block in that file's comment, without its heading row. A row has a state and,
   // after two or more spaces, the states that may follow it, perhaps with a remark in parentheses.
   const table = /```text\n.*\n([^]*?) \* ```/.exec(readFileSync(path, "utf8"))![1]!;
-  const rows = table.trim().split("\n").map((row) => {
+  // A long row continues on an indented line.
+  const rows = table.replace(/,\n \* +/g, ", ").trim().split("\n").map((row) => {
     const [state, moves = ""] = row.replace(/^ ?\* /, "").split(/ {2,}/);
     return [state, moves.replace(/ \(.*/, "").split(", ").filter(Boolean)];
   });

@@ -63,5 +63,14 @@ export const BROKERS: readonly BrokerKind[] = [
   { name: "Kafka by key", ...real.KAFKA_BY_KEY, unit: "key", runsAhead: "always" },
 ];
 
+/** Kafka without retry tiers. Unless it has a companion, the worker runs the attempts in place. */
+export const TIERLESS_BROKERS: readonly BrokerKind[] = BROKERS
+  .filter(({ policy }) => policy.broker === "kafka")
+  .map((kind) => ({
+    ...kind,
+    name: `${kind.name} without tiers`,
+    policy: real.KAFKA_WITHOUT_TIERS.policy,
+  }));
+
 /** The brokers that support a fair queue, which are those without ordering units. */
 export const FAIR_BROKERS: readonly BrokerKind[] = BROKERS.filter(({ unit }) => unit === undefined);

@@ -64,7 +64,7 @@ export class Client {
       ...this.#buildFlowOptions(),
       ...(world.has("companion") && { companion: defineCompanion(stores.companionOf(this)) }),
       queue: QUEUE,
-      deadLetter: !world.has("drops"),
+      ...((world.has("drops") || !world.usesDefaults) && { deadLetter: !world.has("drops") }),
       clock: this.clock,
       random: () => chance.next(),
       onEvent: (event) => this.#onEvent(event),

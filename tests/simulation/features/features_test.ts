@@ -16,10 +16,10 @@ import { WAITS } from "../../../runtime/delivery/waits.ts";
 import { test } from "../../fixtures/harness.ts";
 import { simulate } from "../history.ts";
 import { expectGreen } from "../report.ts";
-import { BROKERS } from "./brokers.ts";
+import { BROKERS, TIERLESS_BROKERS } from "./brokers.ts";
 import { isFairFeature, isFleetFeature, SEEDS, SHORT_SEEDS } from "./extent.ts";
 import { FEATURES } from "./features.ts";
-import { FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
+import { DEFAULTS_OFFSET, FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
 
 const SEEDS_PER_TEST = 1_000;
 
@@ -27,6 +27,18 @@ for (let first = 1; first <= SEEDS; first += SEEDS_PER_TEST) {
   const last = Math.min(SEEDS, first + SEEDS_PER_TEST - 1);
   test(`every rule holds in the feature histories of seeds ${first} to ${last}`, async () => {
     for (let seed = first; seed <= last; seed++) await expectGreen(seed, "features");
+  }, { timeoutMs: 900_000 });
+}
+
+/** The histories with default options get a fifth as many seeds. */
+const DEFAULTS_SHARE = 1 / 5;
+
+for (let first = 1; first <= SEEDS * DEFAULTS_SHARE; first += SEEDS_PER_TEST) {
+  const from = DEFAULTS_OFFSET + first;
+  const to = DEFAULTS_OFFSET +
+    Math.min(Math.floor(SEEDS * DEFAULTS_SHARE), first + SEEDS_PER_TEST - 1);
+  test(`every rule holds with the default options, for seeds ${from} to ${to}`, async () => {
+    for (let seed = from; seed <= to; seed++) await expectGreen(seed, "features");
   }, { timeoutMs: 900_000 });
 }
 
@@ -77,7 +89,7 @@ test(
       ...Object.keys(WAITS).map((state) => `state ${state}`),
       ...FEATURES.filter((feature) => !isFairFeature(feature) && !isFleetFeature(feature))
         .map(({ name }) => `feature ${name}`),
-      ...BROKERS.map(({ name }) => `broker ${name}`),
+      ...[...BROKERS, ...TIERLESS_BROKERS].map(({ name }) => `broker ${name}`),
       ...["done", "failed", "cancelled"].map((state) => `job ${state}`),
       "unknown job failed",
       "dropped job failed",
@@ -90,7 +102,10 @@ test(
       "event rateLimitStoreFailed",
     ]);
     for (let seed = 1; seed <= SHORT_SEEDS && unreached.size > 0; seed++) {
-      for (const label of (await simulate(seed, false, "features")).seen) unreached.delete(label);
+      const withDefaults = seed <= SHORT_SEEDS * DEFAULTS_SHARE ? [DEFAULTS_OFFSET + seed] : [];
+      for (const each of [seed, ...withDefaults]) {
+        for (const label of (await simulate(each, false, "features")).seen) unreached.delete(label);
+      }
     }
     assert.deepEqual([...unreached], [], `no seed covers: ${[...unreached].join(", ")}`);
   },

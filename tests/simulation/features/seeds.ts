@@ -18,12 +18,26 @@ export const FIRST_FAIR_SEED = 1_000_001;
  */
 export const FIRST_FLEET_SEED = 2_000_001;
 
-/** Yields seeds forever: one with a fleet, one with only a fair queue, then eight with neither. */
+/**
+ * In the second half of each range above, clients leave `retry.baseMs` and `deadLetter` unset, and
+ * the broker may be Kafka without retry tiers.
+ */
+export const DEFAULTS_OFFSET = 500_000;
+
+export function usesDefaults(seed: number): boolean {
+  return (seed - 1) % (2 * DEFAULTS_OFFSET) >= DEFAULTS_OFFSET;
+}
+
+/**
+ * Yields seeds forever: one with a fleet, one with only a fair queue, then eight with neither.
+ * Every third such round uses the default options.
+ */
 export function* mixedSeeds(): Generator<number, never, void> {
   let plainSeed = 1;
   for (let offset = 0;; offset++) {
-    yield FIRST_FLEET_SEED + offset;
-    yield FIRST_FAIR_SEED + offset;
-    for (let n = 0; n < 8; n++) yield plainSeed++;
+    const shift = offset % 3 === 2 ? DEFAULTS_OFFSET : 0;
+    yield shift + FIRST_FLEET_SEED + offset;
+    yield shift + FIRST_FAIR_SEED + offset;
+    for (let n = 0; n < 8; n++) yield shift + plainSeed++;
   }
 }

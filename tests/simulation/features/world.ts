@@ -12,9 +12,9 @@ import { Chance } from "../chance.ts";
 import { Log } from "../log.ts";
 import { Time } from "../time.ts";
 import { Broker, type DeliveryRecord } from "./broker.ts";
-import { type BrokerKind, BROKERS, FAIR_BROKERS } from "./brokers.ts";
+import { type BrokerKind, BROKERS, FAIR_BROKERS, TIERLESS_BROKERS } from "./brokers.ts";
 import type { Client } from "./client.ts";
-import { FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
+import { FIRST_FAIR_SEED, FIRST_FLEET_SEED, usesDefaults } from "./seeds.ts";
 import { Stores } from "./stores.ts";
 import { type Tenant, Work } from "./work.ts";
 
@@ -105,6 +105,8 @@ export class World {
   readonly isFair: boolean;
   /** True if the history has several workers on a fair queue, and more than two tenants. */
   readonly isFleet: boolean;
+  /** True if the clients leave `retry.baseMs` unset, and `deadLetter` too unless they drop. */
+  readonly usesDefaults: boolean;
   /** The real broker that `broker` imitates. */
   readonly brokerKind: BrokerKind;
   readonly broker: Broker;
@@ -137,7 +139,9 @@ export class World {
     this.log = new Log(this.time, isTraced);
     this.isFair = seed >= FIRST_FAIR_SEED;
     this.isFleet = seed >= FIRST_FLEET_SEED;
-    this.brokerKind = chance.pick(this.isFair ? FAIR_BROKERS : BROKERS);
+    this.usesDefaults = usesDefaults(seed);
+    const brokers = this.usesDefaults ? [...BROKERS, ...TIERLESS_BROKERS] : BROKERS;
+    this.brokerKind = chance.pick(this.isFair ? FAIR_BROKERS : brokers);
     this.broker = new Broker(this);
     this.stores = new Stores(this);
     this.settings = {
@@ -146,7 +150,10 @@ export class World {
       batchSize: 1,
       options: {
         maxAttempts: chance.pick([2, 3, 5]),
-        retry: { baseMs: chance.pick([0, 1_000]), maxLocalDelayMs: chance.pick([1_000, 30_000]) },
+        retry: {
+          ...(!this.usesDefaults && { baseMs: chance.pick([0, 1_000]) }),
+          maxLocalDelayMs: chance.pick([1_000, 30_000]),
+        },
         pollTimeoutMs: chance.pick([1_000, 5_000]),
         shutdownTimeoutMs: chance.pick([5_000, 30_000]),
       },

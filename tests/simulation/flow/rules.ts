@@ -57,6 +57,14 @@ function sharesUnit({ delivery }: Delivered, { delivery: { orderingUnit } }: Del
   return orderingUnit !== undefined && delivery.orderingUnit === orderingUnit;
 }
 
+/**
+ * Returns true if a delivery spends the default backoff in the worker. It then blocks neither its
+ * key nor its ordering unit, because on the simulated broker later messages overtake a retry anyway.
+ */
+function letsOthersPass({ isInLocalDelay, defaultBackoff }: Delivered): boolean {
+  return isInLocalDelay && defaultBackoff !== undefined;
+}
+
 /** Checks a handler call for concurrency and order. `inCall` must already identify the call. */
 export function checkCall(
   process: Process,
@@ -85,6 +93,7 @@ export function checkCall(
       if (
         !sharesUnit(other, member) && !(perKey === 1 && sharesKey(other, member, process))
       ) continue;
+      if (letsOthersPass(other)) continue;
       // A batch need not wait for an earlier message to be settled once its handler has finished.
       if (isBatch && !other.waits && !other.atWork(nowMs)) continue;
       // A message that reruns singly after its batch threw already had its turn, after `other`.
@@ -192,7 +201,7 @@ export function checkIdleWorker(
   const batchWaitMs = Math.max(0, ...Object.values(batches).map(({ maxWaitMs }) => maxWaitMs));
   for (const entry of waiting) {
     const isUnblocked = !allDeliveries.some((other) =>
-      other.arrival < entry.arrival &&
+      other.arrival < entry.arrival && !letsOthersPass(other) &&
       (sharesUnit(other, entry) || sharesKey(other, entry, process))
     );
     if (isUnblocked && time.nowMs > entry.deliveredAtMs + batchWaitMs + TIMER_SLACK_MS) {

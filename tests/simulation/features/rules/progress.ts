@@ -19,8 +19,10 @@ import type { Tenant, Work } from "../work.ts";
 import { CLAIM_DEFER_MS, CLAIM_LEASE_MS, type Rule, type World } from "../world.ts";
 import { MAX_WAITING_BYTES } from "./memory.ts";
 
-/** The longest wait without a reason (an _excuse_). Exceeds retry delays and the poll timeout. */
+/** The longest wait without a reason (an _excuse_). Exceeds `baseMs` and the poll timeout. */
 const MAX_WAIT_MS = 12_000;
+/** The default backoff after a message's second failure, and after each later one. */
+const LATER_DEFAULT_WAIT_MS = 30_000;
 /** A limit counts as exhausted if half of it was used within its last period plus this time. */
 const LIMIT_SLACK_MS = 2_000;
 /** How often a worker without the option `fair` checks for a line. */
@@ -39,6 +41,8 @@ export class Progress implements Rule {
   readonly #unchargedDeliveries: Map<Work, number> = new Map();
   /** For each requeued message, when its turn under a rate limit comes. It may wait until then. */
   readonly #dueAtMs: Map<Work, number> = new Map();
+  /** For each message that has failed repeatedly, when its default backoff ends. */
+  readonly #backoffUntilMs: Map<Work, number> = new Map();
 
   constructor(world: World) {
     this.#world = world;
@@ -59,6 +63,11 @@ export class Progress implements Rule {
     // For a message without a handler, this event counts as its start.
     if (type === "unknown_urn") {
       this.#unexcusedSinceMs.delete(this.#world.byId.get(event.messageId)!);
+    }
+    const hasFailedAgain = (type === "failed" || type === "unknown_urn") && event.attempt > 1;
+    if (hasFailedAgain && this.#world.usesDefaults) {
+      const untilMs = this.#world.time.nowMs + LATER_DEFAULT_WAIT_MS;
+      this.#backoffUntilMs.set(this.#world.byId.get(event.messageId)!, untilMs);
     }
     if (type === "released" || type === "retried") {
       const delayMs = Math.min(event.delayMs, this.#maxExcusedDelayMs());
@@ -91,6 +100,7 @@ export class Progress implements Rule {
     const snapshot = new View(this.#world, this.#findLimitedTenants());
     for (const work of this.#world.works) {
       if (nowMs < (this.#dueAtMs.get(work) ?? 0)) continue;
+      if (nowMs < (this.#backoffUntilMs.get(work) ?? 0)) continue;
       if (!snapshot.mayStart(work) || trackWait(work) <= MAX_WAIT_MS) continue;
       const detail = `${work} ${snapshot.placeOf(work)}; ${snapshot.idleWorkers}`;
       this.#world.reportViolation("4 a message that may start does", detail);

@@ -22,6 +22,8 @@ import { it } from "../shared_broker.ts";
 const NUMBERS = [1, 2, 3, 4, 5, 6];
 /** A worker polls the partition count once per `keepAliveMs`. */
 const FREQUENT_CHECKS = { keepAliveMs: 4_000 };
+/** If a dead letter is refused during the change, its message comes back after 30 s. */
+const LONG_WAIT = { timeoutMs: 90_000 };
 
 /** Deletes a topic of 3 partitions, and creates it again unless `partitions` is 0. */
 async function replaceTopic({ place }: Fixture, queue: string, partitions: number): Promise<void> {
@@ -71,9 +73,12 @@ for (const partitions of [0, 2, 4]) {
 
     await replaceTopic(fixture, fixture.dead, partitions);
     await publishNumbers(bq);
-    await eventually(() => seen.of("deadLettered").length > NUMBERS.length);
+    await eventually(() => seen.of("deadLettered").length > NUMBERS.length, LONG_WAIT);
     // That count can include a repeated message, while another one still waits for its redelivery.
-    await eventually(async () => assertHasAllNumbers(await peekNumbers(fixture, fixture.dead)));
+    await eventually(
+      async () => assertHasAllNumbers(await peekNumbers(fixture, fixture.dead)),
+      LONG_WAIT,
+    );
   });
 
   it(`no publish is lost when its topic of 3 partitions ${change}`, async (fixture) => {

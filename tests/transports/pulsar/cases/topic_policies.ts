@@ -52,7 +52,7 @@ it("a retry runs only in the subscription that failed", async (fixture) => {
   for (const name of names) await fixture.createSubscription(name);
   await fixture.send(SAMPLE_BODY);
   const workers = names.map((subscription) => {
-    const { bq } = fixture.client({ maxAttempts: 3, deadLetter: true }, { subscription });
+    const { bq } = fixture.client({ maxAttempts: 3, retry: { baseMs: 0 } }, { subscription });
     bq.handle(SAMPLE_URN, async () => {
       runs[subscription]++;
       if (subscription !== "healthy") await failWithLongError();

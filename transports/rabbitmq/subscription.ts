@@ -418,8 +418,8 @@ export class RabbitmqSource implements Source<Arrival> {
     const { messageId = "" } = message.properties;
     const warning = `message '${messageId}' on '${queue}' was delivered ${count} times and never ` +
       "acknowledged. At the delivery limit, a quorum queue with no dead-letter exchange " +
-      "deletes the message. To keep such messages as dead letters, set the 'deadLetter' " +
-      "option";
+      "deletes the message. To keep such messages as dead letters, remove the 'deadLetter' " +
+      "setting that turns them off";
     this.#setup.context.emit({ type: "warning", code: "deliveryLimit", message: warning });
   }
 

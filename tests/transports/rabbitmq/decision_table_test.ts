@@ -180,7 +180,7 @@ const ROWS: readonly Row[] = [
   },
   {
     message: "poison",
-    options: { onUnknownUrn: "release" },
+    options: { deadLetter: false, onUnknownUrn: "release" },
     queue: { attempts: 1, body: "not json" },
     deadLetterQueue: null,
     event: "retried",
@@ -322,7 +322,11 @@ const DELAYED_COPIES: readonly DelayedCopyCase[] = [
     body: SAMPLE_BODY,
     options: { onUnknownUrn: "release", unknownUrnReleaseDelayMs: DELAY_MS },
   },
-  { what: "a poison message's retry", body: "not json", options: { retry: { baseMs: DELAY_MS } } },
+  {
+    what: "a poison message's retry",
+    body: "not json",
+    options: { deadLetter: false, retry: { baseMs: DELAY_MS } },
+  },
 ];
 
 for (const { what, body, options, handler } of DELAYED_COPIES) {

@@ -24,7 +24,7 @@ for (const receive of ["consume", "get"] as const) {
     () =>
       withFixture(broker(), async ({ client, admin, queue, transport }) => {
         const { bq, seen } = client(
-          { maxAttempts: 3, deadLetter: true, concurrency: 50 },
+          { maxAttempts: 3, retry: { baseMs: 0 }, concurrency: 50 },
           transport({ receive }),
         );
         // Maps a message's number to how often it has completed.

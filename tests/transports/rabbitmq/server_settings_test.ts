@@ -140,16 +140,16 @@ it("a message runs normally if its publisher has set x-delivery-count close to t
   assert.equal(await consumeAndCountRuns(fixture, { deadLetter: true }), 1);
 });
 
-it("without 'deadLetter', a message is handled after 15 crashes, with a deliveryLimit warning", async (fixture) => {
+it("with 'deadLetter: false', a message is handled after 15 crashes, with a deliveryLimit warning", async (fixture) => {
   await fixture.admin.declare(fixture.queue);
   await fixture.admin.put(fixture.queue, SAMPLE_BODY, { messageId: "m" });
   await crash(fixture, 15);
-  const { bq, seen } = fixture.client();
+  const { bq, seen } = fixture.client({ deadLetter: false });
   bq.handle(SAMPLE_URN, () => {});
   assert.equal((await bq.consume(ONE_MESSAGE)).handled, 1);
   const warning = seen.of("warning").find(({ code }) => code === "deliveryLimit");
   assert.match(
     `${warning?.message}`,
-    /message 'm' .* delivered 15 times.*set the 'deadLetter' option/,
+    /message 'm' .* delivered 15 times.*remove the 'deadLetter' setting/,
   );
 });

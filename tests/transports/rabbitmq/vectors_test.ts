@@ -158,7 +158,7 @@ const POISON_CASES = [
 for (const { what, poison, headerCount, copyCounts } of POISON_CASES) {
   // Contract: C155, Q11.
   it(
-    `without 'deadLetter', poison is retried unchanged, counted in x-attempts, and then dropped: ${what}`,
+    `with 'deadLetter: false', poison is retried unchanged, counted in x-attempts, and then dropped: ${what}`,
     async (fixture) => {
       await fixture.admin.declare(fixture.queue);
       await fixture.admin.put(fixture.queue, poison, {
@@ -170,7 +170,7 @@ for (const { what, poison, headerCount, copyCounts } of POISON_CASES) {
       // Each iteration runs one attempt, then takes the copy, inspects it and puts it back.
       const counts: unknown[] = [];
       for (;;) {
-        const { bq, seen } = fixture.client({ maxAttempts: 3 });
+        const { bq, seen } = fixture.client({ maxAttempts: 3, deadLetter: false });
         bq.handle(SAMPLE_URN, () => assert.fail("poison reached the handler"));
         await bq.consume(ONE_MESSAGE);
         await bq.close();

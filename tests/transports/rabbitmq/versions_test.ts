@@ -25,24 +25,24 @@ const it: It = (name, work) => testIfAvailable(name, () => withFixture(broker(),
 
 testDelayQueues(it, broker);
 
-it("RabbitMQ 3 has no default delivery limit, so without 'deadLetter' a message is handled after any number of crashes", async (fixture) => {
+it("RabbitMQ 3 has no default delivery limit, so with 'deadLetter: false' a message is handled after any number of crashes", async (fixture) => {
   await fixture.admin.declare(fixture.queue, QUORUM);
   await fixture.admin.put(fixture.queue, SAMPLE_BODY);
   // This exceeds RabbitMQ 4's default delivery limit of 20.
   await crash(fixture, 25);
-  const { bq, seen } = fixture.client();
+  const { bq, seen } = fixture.client({ deadLetter: false });
   bq.handle(SAMPLE_URN, () => {});
   assert.equal((await bq.consume(ONE_MESSAGE)).handled, 1);
   assert.deepEqual(seen.of("warning").filter(({ code }) => code === "deliveryLimit"), []);
 });
 
-it("with 'deadLetter', a message on RabbitMQ 3 is dead-lettered without running after 15 crashes", async (fixture) => {
+it("by default, a message on RabbitMQ 3 is dead-lettered without running after 15 crashes", async (fixture) => {
   const { admin, queue } = fixture;
   await admin.declare(queue, QUORUM);
   await admin.put(queue, SAMPLE_BODY);
   // Without a limit, the worker assumes 20, and reserves 5 deliveries for writing the dead letter.
   await crash(fixture, 15);
-  const { bq } = fixture.client({ deadLetter: true });
+  const { bq } = fixture.client();
   bq.handle(SAMPLE_URN, () => {});
   assert.equal((await bq.consume(ONE_MESSAGE)).handled, 0);
   const record = JSON.parse(bodyOf(await admin.next(`${queue}.dlq`)));

@@ -53,7 +53,7 @@ class Ledger {
   constructor(fixture: QueueFixture, options: RedisOptions) {
     const client = (queue: string): BabelQueue => {
       const transport = redis({ ...options, retryAfterMs: 5_000 });
-      const { bq } = fixture.clientOn(transport, { queue, maxAttempts: 20, deadLetter: true });
+      const { bq } = fixture.clientOn(transport, { queue, maxAttempts: 20, retry: { baseMs: 0 } });
       bq.handle(URN, ({ n }, { attempt }) => {
         if (attempt === 1 && Number(n) % 10 === 0) throw new Error("once more");
         this.handled.add(n);

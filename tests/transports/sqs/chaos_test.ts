@@ -71,7 +71,7 @@ test(
           visibilityTimeoutMs: 600_000,
         });
         const { bq } = fixture.client(
-          { maxAttempts: 3, deadLetter: true, onEvent() {} },
+          { maxAttempts: 3, retry: { baseMs: 0 }, onEvent() {} },
           transport,
         );
         return bq.handle(URN, ({ n }, { attempt }) => {

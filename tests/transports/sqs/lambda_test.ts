@@ -11,8 +11,8 @@
  */
 
 import assert from "node:assert/strict";
-import { DeferError, NonRetriableError, RateLimitError, RetryAfterError } from "@bq/core";
-import { type SqsBatchResponse, sqsLambda } from "@bq/sqs";
+import { DeferError, memory, NonRetriableError, RateLimitError, RetryAfterError } from "@bq/core";
+import { sqs, type SqsBatchResponse, sqsLambda } from "@bq/sqs";
 import type { SQSHandler, SQSRecord } from "aws-lambda";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
 import { advanceUntilSettled, envelope, URN, withClient } from "../../fixtures/client.ts";
@@ -58,6 +58,9 @@ function record(
     awsRegion: "eu-central-1",
   };
 }
+
+/** A plain `memory()` never takes the dead letter of a pushed message. */
+const likeSqs = (): ReturnType<typeof memory> => memory({ like: sqs("sqs://eu-central-1") });
 
 const reportedIds = ({ batchItemFailures }: SqsBatchResponse): string[] =>
   batchItemFailures.map(({ itemIdentifier }) => itemIdentifier);
@@ -109,7 +112,7 @@ test("with deadLetter off, sqsLambda() reports poison, an unsupported version an
 
 for (const deadLetter of [true, false]) {
   test(`sqsLambda() awaits onFinalFailure at the last attempt, with deadLetter ${deadLetter}`, () =>
-    withClient({ maxAttempts: 3, deadLetter }, async ({ bq, seen }) => {
+    withClient({ transport: likeSqs(), deadLetter }, async ({ bq, seen }) => {
       const hookCalls: unknown[] = [];
       bq.handle(URN, () => Promise.reject(new Error("no")), {
         async onFinalFailure(error, { data, attempt }) {
@@ -161,7 +164,7 @@ const FAILING_GROUPS = [
 
 for (const { failuresOfEach, runsOfEach, deadLettered } of FAILING_GROUPS) {
   test(`ten FIFO messages that each fail ${failuresOfEach} times run ${runsOfEach} times within ten receives`, () =>
-    withClient({ maxAttempts: 3, deadLetter: true }, async ({ bq, seen }) => {
+    withClient({ transport: likeSqs(), deadLetter: true }, async ({ bq, seen }) => {
       const runs: number[] = [];
       bq.handle(URN, ({ n }) => {
         runs.push(n as number);
@@ -246,23 +249,28 @@ test("sqsLambda() reports unfinished records before the function times out, and 
 
 test("sqsLambda() stops before the timeout even if CPU-bound handlers let no timer fire", async () => {
   for (const concurrency of [1, { max: 10, perKey: 1, key: () => "one tenant" }]) {
-    await withClient({ concurrency, deadLetter: true }, async ({ bq, clock }) => {
-      let spentMs = 0;
-      Object.assign(clock, { elapsed: () => spentMs });
-      bq.handle(URN, ({ n }) => {
-        spentMs += 600;
-        if (n === 4) throw new NonRetriableError("no");
-      });
-      const Records = [1, 2, 3, 4, 5, 6, 7].map((n) => record(n));
-      const response = await sqsLambda(bq)({ Records }, { getRemainingTimeInMillis: () => 3_000 });
-      // The function reserves 20% of its 3 s, which leaves time for four handlers of 600 ms.
-      const actual = { reported: reportedIds(response), spentMs };
-      assert.deepEqual(
-        actual,
-        { reported: ["5", "6", "7"], spentMs: 2_400 },
-        `concurrency ${JSON.stringify(concurrency)} gave ${JSON.stringify(actual)}`,
-      );
-    });
+    await withClient(
+      { transport: likeSqs(), concurrency, deadLetter: true },
+      async ({ bq, clock }) => {
+        let spentMs = 0;
+        Object.assign(clock, { elapsed: () => spentMs });
+        bq.handle(URN, ({ n }) => {
+          spentMs += 600;
+          if (n === 4) throw new NonRetriableError("no");
+        });
+        const Records = [1, 2, 3, 4, 5, 6, 7].map((n) => record(n));
+        const response = await sqsLambda(bq)({ Records }, {
+          getRemainingTimeInMillis: () => 3_000,
+        });
+        // The function reserves 20% of its 3 s, which leaves time for four handlers of 600 ms.
+        const actual = { reported: reportedIds(response), spentMs };
+        assert.deepEqual(
+          actual,
+          { reported: ["5", "6", "7"], spentMs: 2_400 },
+          `concurrency ${JSON.stringify(concurrency)} gave ${JSON.stringify(actual)}`,
+        );
+      },
+    );
   }
 });
 
@@ -303,7 +311,7 @@ test("sqsLambda() rejects a non-SQS event so that Lambda deletes nothing, and th
   }));
 
 test("sqsLambda() warns once, before any handler runs, if several records of an event exceed maxAttempts", () =>
-  withClient({ deadLetter: true }, async ({ bq, seen }) => {
+  withClient({ transport: likeSqs(), deadLetter: true }, async ({ bq, seen }) => {
     const warningsAtEachRun: number[] = [];
     bq.handle(URN, () => void warningsAtEachRun.push(seen.of("warning").length));
     const handler = sqsLambda(bq);

@@ -17,7 +17,6 @@ import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts
 import { test } from "../../fixtures/harness.ts";
 import type { RecordedClient } from "../../fixtures/queue_fixture.ts";
 import { assertFaults, faultsOf } from "../findings.ts";
-import { assertDefaultRetries } from "../default_options.ts";
 import { awsError, type FaultProxy, withFaultProxy } from "./fault_proxy.ts";
 import type { Fixture, FixtureOptions } from "./fixture.ts";
 import { freshQueue } from "./harness.ts";
@@ -76,14 +75,6 @@ async function failMessages(fixture: Fixture, { bq }: RecordedClient, count = 1)
 function reportedQueues({ seen }: RecordedClient): (string | undefined)[] {
   return seen.of("deadLettered").map(({ deadLetterQueue }) => deadLetterQueue);
 }
-
-it(
-  "with no options, a failing message waits for its retries and becomes a dead letter",
-  async (fixture) => {
-    await assertDefaultRetries(fixture.make());
-  },
-  {},
-);
 
 it("a worker whose handlers succeed sends no request about the dead-letter queue", async (fixture) => {
   await addRedrivePolicy(fixture);

@@ -138,7 +138,7 @@ it("if the password is rotated under load, the worker and publisher continue, lo
     assert.deepEqual(failures.filter(isFatal), []);
     const lost = [...confirmed].filter((id) => !handled.has(id));
     assert.deepEqual(lost, []);
-    assert.equal(seen.of("dropped").length, 0);
+    assert.equal(seen.of("deadLettered").length, 0);
     // Both connections dial at the start, and again after each rotation.
     assert.ok(
       credentialCalls >= 2 + 2 * ROTATIONS,

@@ -61,7 +61,7 @@ test(
       const url = `amqp://127.0.0.1:${broker().port}`;
       let lifetimeSeconds = LIFETIME_SECONDS;
       const credentials = () => ({ password: createToken(lifetimeSeconds) });
-      const { bq, seen } = client({ deadLetter: true }, transport({ url, credentials }));
+      const { bq, seen } = client({ retry: { baseMs: 0 } }, transport({ url, credentials }));
       let handled = 0;
       bq.handle(SAMPLE_URN, (_, { attempt }) => {
         if (attempt === 1) throw new Error("busy");

@@ -51,7 +51,7 @@ for (const layout of ["legacy", "zset"] as const) {
         };
         const options: BabelQueueOptions = {
           queue,
-          deadLetter: true,
+          retry: { baseMs: 0 },
           maxAttempts: 3,
           concurrency: 3,
           pollTimeoutMs: 100,

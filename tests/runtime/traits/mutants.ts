@@ -9,6 +9,7 @@
 import type { TraitMutant } from "../../simulation/with_fault.ts";
 import { FLIPPED_CHOICES } from "./mutants/choices.ts";
 import { CLIENT_MUTANTS } from "./mutants/client.ts";
+import { DEFAULTS_MUTANTS } from "./mutants/defaults.ts";
 import { DELIVERY_MUTANTS } from "./mutants/delivery.ts";
 import { FLOW_MUTANTS } from "./mutants/flow.ts";
 import { SETTLE_MUTANTS } from "./mutants/settle.ts";
@@ -21,5 +22,6 @@ export const TRAIT_MUTANTS: readonly TraitMutant[] = [
   ...FLOW_MUTANTS,
   ...SETTLE_MUTANTS,
   ...DELIVERY_MUTANTS,
+  ...DEFAULTS_MUTANTS,
   ...CLIENT_MUTANTS,
 ];

@@ -398,6 +398,9 @@ export class Settler implements SettleListener {
   /** If the write was too large, replaces it with a smaller one. Returns true if replaced. */
   #trySmallerWrite({ active, settlement, cause }: PendingSettlement, error: unknown): boolean {
     if (!isTooLargeError(error) || active.lost || active.state === "gone") return false;
+    // This copy replaces a refused dead letter, so going back to that letter would loop forever.
+    const wasLetterRefused = this.#writeFailureHistory.get(active)?.isDeadLetter === true;
+    if (wasLetterRefused && settlement.kind === "retry") return false;
     const { transport, options } = this.#env;
     const replacement = smallerSettlement(settlement, active.delivery, transport.policy, options);
     this.#reporter.warn("tooLarge", tooLargeText(error, replacement), active);

@@ -78,10 +78,14 @@ test("the client and retry options have their documented defaults", () => {
     } else if (option === "random") {
       assert.equal(value, "Math.random");
     } else if (option === "deadLetter") {
-      // This option resolves to `deadLetter`, `deadLetterQueue` and `deadLetterSuffix`.
+      // This option resolves to `deadLetter` and three more settings.
       assert.equal(value, "undefined");
-      assert.equal(actual[option], false);
+      assert.equal(actual[option], true);
       assert.equal(actual["deadLetterQueue"], undefined);
+    } else if (option === "RetryOptions.baseMs") {
+      // If unset, each worker chooses the default backoff for its broker and mode.
+      assert.equal(value, "undefined");
+      assert.equal(actual[option], undefined);
     } else if (option === "onUnknownUrn") {
       // If unset, it acts as `fail` for an unknown URN, but makes no choice for poison messages.
       assert.equal(value, '"fail"');
@@ -91,7 +95,7 @@ test("the client and retry options have their documented defaults", () => {
       assert.deepEqual({ [name]: actual[option] }, { [name]: parseLiteral(value!) });
     }
   }
-  // `DEFAULTS` has two extra dead-letter settings but no `random`, so it has one key more.
+  // `DEFAULTS` has three extra dead-letter settings, but no `random` or `baseMs`: one key more.
   assert.equal(
     checked + Object.keys(DEFAULT_FLOW).length,
     Object.keys(DEFAULTS).length - 1 + Object.keys(retry).length,
@@ -162,7 +166,7 @@ const DEFAULT_CHECKS: Readonly<Record<string, DefaultCheck>> = {
       // These messages run their 6th and 7th attempts, and the client allows 7.
       for (const attempts of ["5", "6"]) transport.put("shop", envelope({ attempts }));
       await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-      assert.deepEqual(transport.settlements, ["retry", "ack"]);
+      assert.deepEqual(transport.settlements, ["retry", "deadLetter"]);
     },
   },
   "HandleOptions.onFinalFailure": {
@@ -171,7 +175,7 @@ const DEFAULT_CHECKS: Readonly<Record<string, DefaultCheck>> = {
       bq.handle(URN, () => Promise.reject(new Error("boom")), { maxAttempts: 1 });
       transport.put("shop");
       await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-      assert.deepEqual(transport.settlements, ["ack"]);
+      assert.deepEqual(transport.settlements, ["deadLetter"]);
     },
   },
   "HandleOptions.retry": {
@@ -414,13 +418,13 @@ for (const [name, { value, check }] of Object.entries(DEFAULT_CHECKS)) {
   });
 }
 
-test("without onUnknownUrn, a message with an unknown URN is retried twice and then dropped", async () => {
+test("without onUnknownUrn, a message with an unknown URN is retried twice and then dead-lettered", async () => {
   await withClient({}, async ({ bq, seen, clock }) => {
     await bq.publish(URN, {});
     const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(counts, { ...NO_COUNTS, retried: 2, dropped: 1 });
+    assert.deepEqual(counts, { ...NO_COUNTS, retried: 2, deadLettered: 1 });
     assert.deepEqual(seen.of("unknown_urn").map(({ attempt }) => attempt), [1, 2, 3]);
-    assert.equal(seen.of("dropped")[0]?.reason, "unknown_urn");
+    assert.equal(seen.of("deadLettered")[0]?.reason, "unknown_urn");
   });
 });
 
@@ -442,16 +446,16 @@ test("an explicit prefetch is used instead of the concurrency", async () => {
 });
 
 // Contract: C128, G41, G45.
-test("by default a failing message gets three deliveries and is then dropped", async () => {
+test("by default a failing message gets three deliveries and is then dead-lettered", async () => {
   await withClient({}, async ({ bq, transport, seen, clock }) => {
     bq.handle(URN, () => {
       throw new Error("boom");
     });
     await bq.publishRaw("shop", bytes(DEFAULT_BODY));
     const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(counts, { ...NO_COUNTS, failed: 3, retried: 2, dropped: 1 });
+    assert.deepEqual(counts, { ...NO_COUNTS, failed: 3, retried: 2, deadLettered: 1 });
     assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [0, 0]);
     assert.deepEqual(await transport.size("shop"), { ready: 0, delayed: 0, inFlight: 0 });
-    assert.deepEqual(await transport.size("shop.dlq"), { ready: 0, delayed: 0, inFlight: 0 });
+    assert.deepEqual(await transport.size("shop.dlq"), { ready: 1, delayed: 0, inFlight: 0 });
   });
 });

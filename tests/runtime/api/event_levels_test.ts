@@ -36,7 +36,7 @@ const failingHandler = (): never => {
   throw new Error("boom");
 };
 const UNSUPPORTED_VERSION = { schemaVersion: "2" };
-const DROP_ON_FAILURE = { maxAttempts: 1 };
+const DROP_ON_FAILURE = { deadLetter: false, maxAttempts: 1 };
 const DEAD_LETTER_ON_FAILURE = { maxAttempts: 1, deadLetter: true };
 
 /** Returns a script whose first settlement fails with a write error. */
@@ -75,16 +75,19 @@ const ROWS: Readonly<Record<string, Row>> = {
     emitted: ["warn poison", "warn deadLettered"],
   },
   "is gated and left to the broker": {
+    options: { deadLetter: false },
     policy: { gatedOff: "leave" },
     delivery: UNSUPPORTED_VERSION,
     emitted: ["warn gated", "warn left"],
   },
   "is gated and dead-lettered by the broker": {
+    options: { deadLetter: false },
     policy: { gatedOff: "native" },
     delivery: UNSUPPORTED_VERSION,
     emitted: ["warn gated", "warn deadLettered"],
   },
   "is gated and dropped": {
+    options: { deadLetter: false },
     policy: { gatedOff: "drop" },
     delivery: UNSUPPORTED_VERSION,
     emitted: ["warn gated", "warn dropped"],
@@ -95,9 +98,10 @@ const ROWS: Readonly<Record<string, Row>> = {
     emitted: ["warn gated", "warn deadLettered"],
   },
   "cannot be retried on this broker": {
+    options: { maxAttempts: 2 },
     policy: { retry: "impossible" },
     handler: failingHandler,
-    emitted: ["warn failed", "warn returned"],
+    emitted: ["warn failed", "info retried", "warn failed", "warn deadLettered"],
   },
   "cannot be written to the dead-letter queue": {
     options: DEAD_LETTER_ON_FAILURE,

@@ -178,36 +178,34 @@ test("without a listener only warnings and errors go to the console", async () =
   const subject = `queue=shop urn=${URN} messageId=6f1c2a3e-0000-4000-8000-000000000001`;
   const lines = await runFailingMessage({});
   assert.deepEqual(lines.map((line) => line.split("\n")[0]), [
-    "BabelQueue warning: code=deadLetterNotSet message=deadLetter is not set: messages that " +
-    "fail permanently are dropped",
     `BabelQueue failed: error=Error: boom durationMs=0 ${subject} attempt=1`,
     `BabelQueue failed: error=Error: boom durationMs=0 ${subject} attempt=2`,
-    `BabelQueue dropped: reason=failed ${subject} attempt=2`,
+    `BabelQueue deadLettered: reason=failed deadLetterQueue=shop.dlq ${subject} attempt=2`,
   ]);
 });
 
 test("the console shows a stack trace for handler errors, but not for other events", async () => {
   const lines = await runFailingMessage({});
   const stacks = lines.map((line) => line.split("\n").slice(1).join("\n"));
-  assert.equal(stacks.length, 4);
-  const [warning, firstFailure, secondFailure, dropped] = stacks;
+  assert.equal(stacks.length, 3);
+  const [firstFailure, secondFailure, deadLettered] = stacks;
   // The handler is defined in this file, so its stack names the file.
   assert.match(firstFailure!, /events_test/);
   assert.match(secondFailure!, /events_test/);
-  assert.deepEqual({ warning, dropped }, { warning: "", dropped: "" });
+  assert.equal(deadLettered, "");
 });
 
 test("with an onEvent callback, nothing goes to the console", async () => {
   const types: string[] = [];
   assert.deepEqual(await runFailingMessage({ onEvent: ({ type }) => types.push(type) }), []);
-  assert.ok(types.includes("dropped"), `the events were ${types}`);
+  assert.ok(types.includes("deadLettered"), `the events were ${types}`);
 });
 
 test("with an events() iterator, nothing goes to the console", async () => {
   let reading: Promise<string[]> | undefined;
   assert.deepEqual(await runFailingMessage({}, (bq) => reading = readTypes(bq.events())), []);
   const types = (await reading)!;
-  assert.ok(types.includes("dropped"), `the events were ${types}`);
+  assert.ok(types.includes("deadLettered"), `the events were ${types}`);
 });
 
 test("onEvent and events() together receive the same events, and the console receives none", async () => {
@@ -256,7 +254,7 @@ for (const { what, fail } of BROKEN_CALLBACKS) {
     ]);
     const types = (await reading)!;
     assert.equal(calls, types.length);
-    assert.ok(types.includes("dropped"), `the events were ${types}`);
+    assert.ok(types.includes("deadLettered"), `the events were ${types}`);
   });
 }
 

@@ -296,7 +296,7 @@ test("health() returns a snapshot that later deliveries do not change", async ()
   });
 });
 
-test("health() is not ok while a dead letter cannot be written", async () => {
+test("health() is not ok while a retry cannot be written", async () => {
   const writeFailed = {
     kind: "again",
     localDelayMs: 1_000,
@@ -305,8 +305,9 @@ test("health() is not ok while a dead letter cannot be written", async () => {
   } as const;
   const settle = () => Promise.reject(new SettleWriteError("its node is down"));
   const transport = new ScriptedTransport({ settle }, { policy: { writeFailed } });
-  await withClient({ transport, deadLetter: true }, async ({ bq, clock }) => {
-    transport.put("shop", "no JSON");
+  await withClient({ transport }, async ({ bq, clock }) => {
+    bq.handle(URN, () => Promise.reject(new Error("boom")));
+    transport.put("shop");
     void bq.run();
     await clock.advance(5_500);
     assert.equal(bq.health().ok, false);

@@ -87,7 +87,7 @@ for (const when of ["before", "after"]) {
       const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.equal(counts.failed, 2);
       assert.equal(counts.retried, 1);
-      assert.equal(counts.dropped, 1);
+      assert.equal(counts.deadLettered, 1);
       assert.equal(handlerRuns, when === "after" ? 2 : 0);
       for (const { error } of seen.of("failed")) assert.equal(error, failure);
     });

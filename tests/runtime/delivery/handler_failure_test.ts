@@ -163,7 +163,7 @@ test("a handler that rejects its promise repeatedly fails once, with the first e
     await bq.publish(URN, {});
     const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.equal(counts.failed, 1);
-    assert.equal(counts.dropped, 1);
+    assert.equal(counts.deadLettered, 1);
     assert.match(String(seen.of("failed")[0]?.error), /first/);
   });
 });

@@ -165,7 +165,7 @@ test("time spent in middleware counts towards the timeout", async () => {
     await clock.advance(100);
     // The middleware calls `next()` after the message was dropped, so the handler never starts.
     assert.equal(handled, 0);
-    assert.equal(seen.of("dropped").length, 1);
+    assert.equal(seen.of("deadLettered").length, 1);
     assert.equal(seen.of("lateResult").length, 1);
   });
 });

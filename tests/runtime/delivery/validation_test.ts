@@ -358,7 +358,7 @@ for (const { what, options, body } of POISON_WITH_HIGH_COUNT) {
   });
 
   test(`with deadLetter off, a body with ${what} is dropped after the default 3 attempts, whatever its count`, async () => {
-    await withClient(options, async ({ bq, clock, seen }) => {
+    await withClient({ ...options, deadLetter: false }, async ({ bq, clock, seen }) => {
       await inject(bq, "shop", body);
       await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual(seen.of("poison").map(({ attempt }) => attempt), [1, 2, 3]);
@@ -424,8 +424,8 @@ test("an unknown URN that the broker has delivered twice before is reported as a
 const STRATEGIES = [
   {
     onUnknownUrn: "fail",
-    counts: { retried: 2, dropped: 1 },
-    event: "dropped",
+    counts: { retried: 2, deadLettered: 1 },
+    event: "deadLettered",
     staysQueued: false,
   },
   { onUnknownUrn: "delete", counts: { dropped: 1 }, event: "dropped", staysQueued: false },

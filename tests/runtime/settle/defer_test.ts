@@ -36,7 +36,7 @@ function decideDeferral(
 }
 
 for (const [broker, policy] of Object.entries(POLICIES)) {
-  test(`${broker}: a deferral at any attempt count is released, copied with that count, or treated as a failed write, as the policy allows`, () => {
+  test(`${broker}: a deferral at any attempt count is released, or retried with that count, as the policy allows`, () => {
     for (const reconciled of [0, 1, 2, 7]) {
       for (const deadLetter of [false, true]) {
         const { settlement } = decideDeferral(broker, new DeferError(500), reconciled, {
@@ -45,8 +45,6 @@ for (const [broker, policy] of Object.entries(POLICIES)) {
         const label = `attempts ${reconciled}, deadLetter ${deadLetter}: got '${settlement.kind}'`;
         if (policy.release === "unbounded") {
           assert.equal(settlement.kind, "release", label);
-        } else if (policy.retry === "impossible") {
-          assert.equal(settlement.kind, policy.writeFailed.kind, label);
         } else {
           assert.ok(settlement.kind === "retry", label);
           const { attempts } = settlement;

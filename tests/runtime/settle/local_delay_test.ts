@@ -171,33 +171,17 @@ test("consume() retries a locally delayed message as soon as waitMs has passed",
   });
 });
 
-test("while 1,000 messages are delayed locally, further messages are retried immediately, with one warning", async () => {
+test("while 10,000 messages are delayed locally, the worker stops receiving, and skips no delay", async () => {
   await withRunningWorker({ concurrency: 10 }, async ({ bq, transport, clock, seen }) => {
-    for (let n = 0; n < 1_010; n++) transport.put("shop", bodyRetriedAfter(5_000));
-    await clock.advance(100);
-    assert.equal(bq.health().queues[0]!.delayedLocally, 1_000);
-    assert.equal(transport.settled.length, 10);
-    const warnings = seen.of("warning").filter(({ code }) => code === "localDelayLimit");
-    assert.equal(warnings.length, 1);
-    assert.match(warnings[0]!.message, /^a delay was skipped because 1000 messages/);
-    await clock.advance(5_000);
-    assert.equal(transport.settled.length, 1_010);
-  });
-});
-
-test("if the broker cannot retry, every failed message waits before its requeue, even beyond 1,000", async () => {
-  const transport = new ScriptedTransport({}, {
-    policy: { retry: "impossible", writeFailed: { kind: "return", localDelayMs: 1_000 } },
-  });
-  await withClient({ transport, concurrency: 10 }, async ({ bq, clock }) => {
-    bq.handle(URN, () => Promise.reject(new Error("boom")));
-    for (let n = 0; n < 1_010; n++) transport.put("shop");
-    const running = bq.run();
-    await clock.advance(999);
+    for (let n = 0; n < 10_100; n++) transport.put("shop", bodyRetriedAfter(5_000));
+    await clock.advance(4_999);
+    assert.equal(bq.health().queues[0]!.delayedLocally, 10_000);
     assert.equal(transport.settled.length, 0);
+
     await clock.advance(1);
-    assert.deepEqual(transport.settlements, Array(1_010).fill("return"));
-    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
+    assert.equal(transport.settled.length, 10_000);
+    assert.equal(bq.health().queues[0]!.delayedLocally, 100);
+    assert.deepEqual(seen.of("warning"), []);
   });
 });
 

@@ -416,19 +416,11 @@ const POLICY_CASES: readonly PolicyCase[] = [
     event: "deadLettered",
     counts: { failed: 1, deadLettered: 1 },
   },
-  {
-    what: "a failure on a broker that cannot retry",
-    policy: { retry: "impossible" },
-    body: FAILING_BODY,
-    settlement: "return",
-    event: "returned",
-    counts: { failed: 1, returned: 1 },
-  },
 ];
 
 for (const { what, policy, body, settlement, event, counts } of POLICY_CASES) {
-  test(`${what} immediately causes one '${settlement}' settlement and one '${event}' event`, async () => {
-    await withScript({ policy }, async ({ bq, transport, clock, seen }) => {
+  test(`with deadLetter off, ${what} immediately causes one '${settlement}' settlement and one '${event}' event`, async () => {
+    await withScript({ policy, deadLetter: false }, async ({ bq, transport, clock, seen }) => {
       transport.put("shop", body);
       const actualCounts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual(actualCounts, { ...NO_COUNTS, ...counts });
@@ -441,7 +433,7 @@ for (const { what, policy, body, settlement, event, counts } of POLICY_CASES) {
 
 test("a natively dead-lettered poison message is reported with its cause, and with no dead-letter queue", async () => {
   const policy = { poison: { deletable: true, off: "native", optedOut: "native" } } as const;
-  await withScript({ policy }, async ({ bq, transport, clock, seen }) => {
+  await withScript({ policy, deadLetter: false }, async ({ bq, transport, clock, seen }) => {
     transport.put("shop", "[]");
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     const [event] = seen.of("deadLettered");

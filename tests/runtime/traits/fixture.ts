@@ -29,7 +29,7 @@ export function keyed(keys: string): Given[] {
   return [...keys].map((key) => ({ key, orderingUnit: key }));
 }
 
-/** Runs `work` with a new client, and then closes it. Dead-lettering is on by default. */
+/** Runs `work` with a new client, and then closes it. */
 export async function withBroker(
   traits: Traits,
   options: BabelQueueOptions,
@@ -39,7 +39,7 @@ export async function withBroker(
   const started: number[] = [];
   let running: Promise<void> | undefined;
   await withClient(
-    { deadLetter: true, ...options, transport: broker },
+    { ...options, transport: broker },
     ({ bq, clock, seen }) =>
       work({
         bq,

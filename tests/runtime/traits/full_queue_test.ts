@@ -163,7 +163,7 @@ for (const [name, traits] of Object.entries({ ARTEMIS, FAILOVER })) {
         const { broker, clock, seen, start } = fixture;
         const failedAtMs = new Map<number, number>();
         const retryDelaysMs: number[] = [];
-        broker.put(4_000);
+        broker.put(13_000);
         await start((n) => {
           if (failedAtMs.has(n)) {
             retryDelaysMs.push(clock.elapsed() - failedAtMs.get(n)!);
@@ -173,13 +173,15 @@ for (const [name, traits] of Object.entries({ ARTEMIS, FAILOVER })) {
           fail();
         });
         await clock.advance(100_000);
-        assert.deepEqual(settledKinds(broker), Array(4_000).fill("ack"));
+        assert.deepEqual(settledKinds(broker), Array(13_000).fill("ack"));
         assert.equal(Math.min(...retryDelaysMs), 10_000);
         // The worker stops receiving, so some first attempts wait until earlier retries have run.
         const lastMs = Math.max(...failedAtMs.values());
         assert.ok(lastMs >= 10_000, `every first attempt had run by ${lastMs} ms`);
-        // Local delays, refused copies and the prefetch are limited to 1,000 each. 100 is a margin.
-        assert.ok(broker.mostUnsettled <= 3_100, `${broker.mostUnsettled} were unsettled`);
+        // The bound on Artemis allows for 1,000 refused copies, those in flight, and the
+        // prefetch. Failover's local delays are limited to 10,000. 100 is a margin.
+        const maxUnsettled = traits === FAILOVER ? 12_100 : 3_100;
+        assert.ok(broker.mostUnsettled <= maxUnsettled, `${broker.mostUnsettled} were unsettled`);
         assert.equal(
           seen.of("warning").filter(({ message }) => /is too full to accept/.test(message)).length,
           1,

@@ -14,15 +14,8 @@ import { memoryCompanion } from "@bq/core/companion";
 import { withOverrides } from "../../../features/testing/suite/checked_transport.ts";
 import { advanceUntilSettled, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { KAFKA_WITHOUT_TIERS, RABBITMQ, REDIS, SQS, SQS_FIFO } from "./brokers.ts";
+import { RABBITMQ, REDIS, SQS, SQS_FIFO } from "./brokers.ts";
 import { withBroker } from "./fixture.ts";
-
-test("Kafka: without retry tiers, the worker warns and names the option retryTiersMs", () =>
-  withBroker(KAFKA_WITHOUT_TIERS, {}, async ({ seen, start, warnings }) => {
-    await start(() => {});
-    assert.deepEqual(warnings(), ["retryImpossible"]);
-    assert.match(seen.of("warning")[0]!.message, /'kafka' cannot retry .* 'retryTiersMs'/);
-  }));
 
 test("RabbitMQ: the worker warns if a batch's maxWaitMs reaches the broker's maxHoldMs", () =>
   withBroker(RABBITMQ, {}, async ({ bq, start, warnings }) => {

@@ -50,21 +50,24 @@ test("consume() counts the outcome of every delivery", async () => {
 });
 
 test("consume() counts failed, poison and unknown messages as dropped if dead-lettering is off", async () => {
-  await withClient({ onUnknownUrn: "delete", maxAttempts: 1 }, async ({ bq, clock, seen }) => {
-    bq.handle(URN, () => {
-      throw new Error("boom");
-    });
-    for (const body of [DEFAULT_BODY, "not json", envelope({ job: '"urn:babel:unknown"' })]) {
-      await inject(bq, "shop", body);
-    }
-    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(counts, { ...NO_COUNTS, failed: 1, dropped: 3 });
-    assert.deepEqual(seen.of("dropped").map(({ reason }) => reason), [
-      "failed",
-      "poison",
-      "unknown_urn",
-    ]);
-  });
+  await withClient(
+    { onUnknownUrn: "delete", deadLetter: false, maxAttempts: 1 },
+    async ({ bq, clock, seen }) => {
+      bq.handle(URN, () => {
+        throw new Error("boom");
+      });
+      for (const body of [DEFAULT_BODY, "not json", envelope({ job: '"urn:babel:unknown"' })]) {
+        await inject(bq, "shop", body);
+      }
+      const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+      assert.deepEqual(counts, { ...NO_COUNTS, failed: 1, dropped: 3 });
+      assert.deepEqual(seen.of("dropped").map(({ reason }) => reason), [
+        "failed",
+        "poison",
+        "unknown_urn",
+      ]);
+    },
+  );
 });
 
 // Contract: C170.

@@ -199,10 +199,10 @@ test("a slow handler causes a stall only once another message waits, and only un
     await clock.advance(600_000);
   }));
 
-test("a message that is requeued endlessly is reported as 'blocked', even while other messages run", () => {
-  const writeFailed = { kind: "return", localDelayMs: 1_000 } as const;
-  const { transport } = transportWithLatency({ policy: { retry: "impossible", writeFailed } });
-  return withFlow({ transport, concurrency: 2 }, async ({ bq, clock, put, start, seen }) => {
+test("a message that is retried in place endlessly is reported as 'blocked', even while other messages run", () => {
+  const { transport } = transportWithLatency({ policy: { retry: "impossible" } });
+  const options = { transport, concurrency: 2, maxAttempts: 1_000, retry: { baseMs: 1_000 } };
+  return withFlow(options, async ({ bq, clock, put, start, seen }) => {
     bq.handle(URN, ({ n }) => n === 0 ? Promise.reject(new Error("no")) : clock.sleep(500));
     await put(1_000);
     await start();

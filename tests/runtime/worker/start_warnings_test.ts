@@ -2,8 +2,6 @@
  * Tests the warnings about likely configuration mistakes that a worker emits when it starts
  * (`runtime/worker/start_warnings.ts`, `runtime/worker/worker_pool.ts`).
  *
- * `deadLetter: undefined` leaves that option unset, where `withClient` would default it to false.
- *
  * @module
  * @level unit
  * @portable long
@@ -28,7 +26,7 @@ async function startWarningCodes(
   const transport = new ScriptedTransport({}, broker);
   let codes: WarningCode[] = [];
   await withClient(
-    { transport, deadLetter: undefined as never, ...clientOptions },
+    { transport, ...clientOptions },
     async ({ bq, clock, seen }) => {
       for (let n = 0; n < handlers; n++) bq.handle(`${URN}:${n}`, () => {});
       const running = bq.run();
@@ -44,67 +42,27 @@ async function startWarningCodes(
 }
 
 test("run() warns noHandlers only if no handler is registered", async () => {
-  assert.deepEqual(await startWarningCodes({ handlers: 0, deadLetter: true }), ["noHandlers"]);
-  assert.deepEqual(await startWarningCodes({ handlers: 1, deadLetter: true }), []);
+  assert.deepEqual(await startWarningCodes({ handlers: 0 }), ["noHandlers"]);
+  assert.deepEqual(await startWarningCodes({ handlers: 1 }), []);
 });
 
-const DEAD_LETTER_UNDECIDED: readonly { when: string; options: BabelQueueOptions }[] = [
-  { when: "no option is set", options: {} },
-  { when: "only onUnknownUrn is set, to 'fail'", options: { onUnknownUrn: "fail" } },
-  { when: "only onUnknownUrn is set, to 'delete'", options: { onUnknownUrn: "delete" } },
-  { when: "deadLetter is explicitly undefined", options: { deadLetter: undefined as never } },
-];
-
-for (const { when, options } of DEAD_LETTER_UNDECIDED) {
-  test(`run() warns deadLetterNotSet if ${when}`, async () => {
-    assert.deepEqual(await startWarningCodes(options), ["deadLetterNotSet"]);
-  });
-}
-
-const DEAD_LETTER_DECIDED: readonly BabelQueueOptions[] = [
-  { deadLetter: true },
-  { deadLetter: false },
-  { deadLetter: "dead" },
-  { deadLetter: { suffix: "-dead" } },
-  { onUnknownUrn: "dead_letter" },
-];
-
-for (const options of DEAD_LETTER_DECIDED) {
-  test(`run() does not warn deadLetterNotSet with ${JSON.stringify(options)}`, async () => {
-    assert.deepEqual(await startWarningCodes(options), []);
-  });
-}
-
-const CANNOT_RETRY: ScriptedOptions = { policy: { retry: "impossible" } };
-
-test("run() warns retryImpossible on a broker that cannot retry, unless maxAttempts is 1", async () => {
-  assert.deepEqual(await startWarningCodes({ deadLetter: true }, CANNOT_RETRY), [
-    "retryImpossible",
-  ]);
-  assert.deepEqual(await startWarningCodes({ deadLetter: true, maxAttempts: 1 }, CANNOT_RETRY), []);
-});
-
-test("run() emits every warning that applies", async () => {
-  assert.deepEqual(await startWarningCodes({ handlers: 0 }, CANNOT_RETRY), [
-    "noHandlers",
-    "deadLetterNotSet",
-    "retryImpossible",
-  ]);
+test("run() with no options gives no warning, even on a broker that cannot retry", async () => {
+  assert.deepEqual(await startWarningCodes({}, { policy: { retry: "impossible" } }), []);
 });
 
 test("consume() warns only on its first call, and run() on every call that is not rejected", async () => {
   const transport = new ScriptedTransport();
-  await withClient({ transport, deadLetter: undefined as never }, async ({ bq, clock, seen }) => {
+  await withClient({ transport }, async ({ bq, clock, seen }) => {
     const warningCount = (): number => seen.of("warning").length;
     for (let n = 0; n < 3; n++) await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     const codes = seen.of("warning").map(({ code }) => code);
-    assert.deepEqual(codes, ["noHandlers", "deadLetterNotSet"]);
+    assert.deepEqual(codes, ["noHandlers"]);
 
     await assert.rejects(bq.run({ queues: [] }));
-    assert.equal(warningCount(), 2);
+    assert.equal(warningCount(), 1);
 
-    // Each round's first `run()` repeats both warnings. Its second is rejected, and adds none.
-    for (const total of [4, 6]) {
+    // Each round's first `run()` repeats the warning. Its second is rejected, and adds none.
+    for (const total of [2, 3]) {
       const running = bq.run();
       await assert.rejects(bq.run());
       await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
@@ -153,7 +111,6 @@ for (const method of ["run", "consume"] as const) {
         if (event.type === "warning") listenerCalls.push(bq[method]());
       },
     });
-    bq.handle(URN, () => {});
     const running = bq.run();
     await assert.rejects(listenerCalls[0]!, {
       code: "invalid_option",
@@ -174,7 +131,6 @@ for (const method of ["stop", "close"] as const) {
         if (event.type === "warning") void bq[method]();
       },
     });
-    bq.handle(URN, () => {});
     await advanceUntilSettled(bq.run(), clock);
     await advanceUntilSettled(bq.close(), clock);
     assert.deepEqual(bq.health().queues, []);

@@ -126,7 +126,7 @@ export const concurrencyTests: readonly SuiteTest[] = [
     title: "of 500 messages with failing handlers none is lost and none ends twice",
     async run(fixture) {
       const count = 500;
-      const maxAttempts = fixture.attempts(3);
+      const maxAttempts = 3;
       const handledIds: string[] = [];
       const client = fixture.createClient({ deadLetter: true, maxAttempts });
       client.bq.handle(URN, async (_, ctx) => {

@@ -42,7 +42,7 @@ export const deadLetterTests: readonly SuiteTest[] = [
   {
     title: "a dead-letter record says what happened and keeps every other byte",
     async run(fixture) {
-      const maxAttempts = fixture.attempts(2);
+      const maxAttempts = 2;
       const startMs = systemClock.now();
       const client = await setUpFailingClient(fixture, { deadLetter: true, maxAttempts });
       const worker = fixture.startWorker(client);

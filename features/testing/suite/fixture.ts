@@ -92,11 +92,6 @@ export class Fixture {
     return this.policy.deadLetterQueue(this.queue);
   }
 
-  /** Returns how many attempts a failing message can get: `desired`, or 1 without retry support. */
-  attempts(desired: number): number {
-    return this.policy.retry === "possible" ? desired : 1;
-  }
-
   /** A delay of 2.5 ticks of the broker's clock, so that rounding cannot reduce it to nothing. */
   get delayMs(): number {
     return Math.ceil(2.5 * this.features.clockMs);

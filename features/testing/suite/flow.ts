@@ -118,7 +118,7 @@ export const flowTests: readonly SuiteTest[] = [
   {
     title: "flow: an open circuit probes, loses no probe, and then empties the queue",
     async run(fixture) {
-      const maxAttempts = fixture.attempts(2);
+      const maxAttempts = 2;
       const circuitBreaker = { window: 1, openMs: 1, maxOpenMs: 1 };
       const retry = { maxLocalDelayMs: 10 };
       const client = fixture.createClient({ deadLetter: true, maxAttempts, circuitBreaker, retry });
@@ -166,7 +166,7 @@ export const flowTests: readonly SuiteTest[] = [
   {
     title: "flow: an item of a batch fails alone, and the others keep the order of their key",
     async run(fixture) {
-      const maxAttempts = fixture.attempts(2);
+      const maxAttempts = 2;
       const client = fixture.createClient({ deadLetter: true, maxAttempts });
       const keys = ["a", "b", "a", "a", "b", "a", "b", "b"];
       const ids = await publishWithKeys(client, keys);

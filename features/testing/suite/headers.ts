@@ -85,9 +85,7 @@ export const headerTests: readonly SuiteTest[] = [
         Reflect.deleteProperty(ctx.headers, REPLAY_HEADER);
         runs.push([{ ...ctx.headers }, ctx.replay]);
         await ctx.effect(() => effects.push(ctx.attempt));
-        if (runs.length === 1 && fixture.policy.retry === "possible") {
-          throw new Error("fails once");
-        }
+        if (runs.length === 1) throw new Error("fails once");
       });
       const headers = { traceparent: TRACEPARENT, [REPLAY_HEADER]: "1" };
       await client.bq.publish(URN, {}, { headers });
@@ -97,7 +95,7 @@ export const headerTests: readonly SuiteTest[] = [
       const carriesHeaders = fixture.capabilities.headers;
       const expected = [carriesHeaders ? headers : {}, carriesHeaders];
       equal(runs, runs.map(() => expected), "[ctx.headers, ctx.replay] for each delivery");
-      equal(runs.length, fixture.attempts(2), "the number of deliveries");
+      equal(runs.length, 2, "the number of deliveries");
       equal(
         effects.length,
         carriesHeaders ? 0 : runs.length,

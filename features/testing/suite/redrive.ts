@@ -47,7 +47,7 @@ export const redriveTests: readonly SuiteTest[] = [
   {
     title: "redrive starts the count again, and its signed marker verifies on each delivery",
     async run(fixture) {
-      const maxAttempts = fixture.attempts(2);
+      const maxAttempts = 2;
       // `redrive` signs the replay marker with these keys, and `replayGuard` verifies it.
       const keys = { k1: crypto.getRandomValues(new Uint8Array(32)) };
       const client = fixture.createClient({ deadLetter: true, maxAttempts });

@@ -14,10 +14,10 @@ import type { Fixture } from "./fixture.ts";
 
 /**
  * Returns the shortest acceptable wait when `fixture.delayMs` was requested. A broker with retry
- * tiers (fixed delays) or without retries chooses its own wait, so 1 ms is enough there.
+ * tiers (fixed delays) chooses its own wait, so 1 ms is enough there.
  */
 function minRetryWaitMs({ policy, delayMs, features }: Fixture): number {
-  const usesRequestedDelay = policy.retry === "possible" && policy.retryDelay.kind !== "tiers";
+  const usesRequestedDelay = policy.retry === "impossible" || policy.retryDelay.kind !== "tiers";
   return usesRequestedDelay ? delayMs - features.clockMs : 1;
 }
 
@@ -50,7 +50,7 @@ export const retryTests: readonly SuiteTest[] = [
   {
     title: "a failing message gets its deliveries, counted 1, 2, 3, and no more",
     async run(fixture) {
-      const maxAttempts = fixture.attempts(3);
+      const maxAttempts = 3;
       const client = fixture.createClient({ deadLetter: true, maxAttempts });
       const attempts: number[] = [];
       client.bq.handle(URN, (_, ctx) => {
@@ -61,7 +61,7 @@ export const retryTests: readonly SuiteTest[] = [
       const worker = fixture.startWorker(client);
       const { attempt, reason } = await client.events.waitFor("deadLettered");
       await worker.stop();
-      equal(attempts, [1, 2, 3].slice(0, maxAttempts), "the ctx.attempt values");
+      equal(attempts, [1, 2, 3], "the ctx.attempt values");
       equal(attempt, maxAttempts, "the 'deadLettered' event's attempt");
       equal(reason, "failed", "the 'deadLettered' event's reason");
       equal(client.events.of("retried").length, maxAttempts - 1, "the number of retries");
@@ -72,7 +72,7 @@ export const retryTests: readonly SuiteTest[] = [
     title: "a message that failed once is handled the second time, and is gone",
     async run(fixture) {
       const { attempts } = await runWithOneFailure(fixture, 0, new Error("fails once"));
-      equal(attempts, [1, fixture.attempts(2)], "the ctx.attempt values");
+      equal(attempts, [1, 2], "the ctx.attempt values");
       await fixture.expectEmpty(fixture.deadLetterQueue);
     },
   },
@@ -84,7 +84,7 @@ export const retryTests: readonly SuiteTest[] = [
         fixture.delayMs,
         new Error("fails once"),
       );
-      equal(attempts, [1, fixture.attempts(2)], "the ctx.attempt values");
+      equal(attempts, [1, 2], "the ctx.attempt values");
       const minWaitMs = minRetryWaitMs(fixture);
       check(
         waitedMs >= minWaitMs,
@@ -100,7 +100,7 @@ export const retryTests: readonly SuiteTest[] = [
         0,
         new RetryAfterError(fixture.delayMs),
       );
-      equal(attempts, [1, fixture.attempts(2)], "the ctx.attempt values");
+      equal(attempts, [1, 2], "the ctx.attempt values");
       const minWaitMs = minRetryWaitMs(fixture);
       check(
         waitedMs >= minWaitMs,

@@ -13,7 +13,7 @@ export const unknownUrnTests: readonly SuiteTest[] = [
   {
     title: "an unknown URN under 'fail' is tried again, then dead-lettered",
     async run(fixture) {
-      const maxAttempts = fixture.attempts(2);
+      const maxAttempts = 2;
       const client = fixture.createClient({ deadLetter: true, maxAttempts });
       await client.bq.publish(URN, {});
       const worker = fixture.startWorker(client);

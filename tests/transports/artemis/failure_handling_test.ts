@@ -475,7 +475,7 @@ test(
     const limitedBroker = await startArtemis({ maxDeliveryAttempts: 2 });
     try {
       await withFixture(limitedBroker.url, async (fixture) => {
-        const { bq } = fixture.client({ maxAttempts: 5, deadLetter: true });
+        const { bq } = fixture.client({ maxAttempts: 5, retry: { baseMs: 0 } });
         let calls = 0;
         bq.handle(SAMPLE_URN, () => {
           calls++;

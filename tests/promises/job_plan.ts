@@ -44,7 +44,8 @@ export async function jobClientOf(
     : companionAt(place.storeUrl);
   const bq = new BabelQueue(await transportOf(place), {
     queue: place.queue,
-    deadLetter: true,
+    // `planRetryJobs` reads `<queue>.dlq`, but by default Service Bus uses its own sub-queue.
+    ...(place.trial.setUp.startsWith("service-bus") && { deadLetter: true }),
     companion,
     ...options,
   });

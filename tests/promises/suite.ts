@@ -19,6 +19,7 @@ import { environment, IS_SHORT_RUN, test } from "../fixtures/harness.ts";
 import { describeFindings } from "./audit.ts";
 import { runFairTrial } from "./fair.ts";
 import { runJobsTrial } from "./jobs.ts";
+import { assertSurvivesOutage } from "./no_options.ts";
 import { type LedgerBroker, runTrial } from "./play.ts";
 import { SET_UP_BY_NAME } from "./setups.ts";
 import {
@@ -33,6 +34,9 @@ import {
 
 const SEED = Number(environment("BQ_LEDGER_SEED") ?? 1);
 const TIMEOUT_MS = 420_000;
+
+/** The short run's outage ends before the second attempt, which spares it the 30 s backoff. */
+const OUTAGE_MS = IS_SHORT_RUN ? 800 : 20_000;
 
 /** The features with which the window's size depends only on the speed of the handlers. */
 const PREFETCHING_FEATURES: readonly Trial["feature"][] = ["plain", "retries with delays"];
@@ -71,6 +75,11 @@ export async function ledgerTests(
     );
   }
   const setUp = SET_UPS.find((setUp) => setUp.startsWith(name))!;
+  test(
+    `with no options, an outage of ${OUTAGE_MS} ms loses and dead-letters nothing: ${setUp}`,
+    () => assertSurvivesOutage(setUp, broker(), OUTAGE_MS),
+    { ignore, timeoutMs: TIMEOUT_MS, sanitize: false },
+  );
   const companionTrials = {
     "jobs reach the right final states": runJobsTrial,
     ...(SET_UP_BY_NAME[setUp].order !== "key" && { "a fair queue loses nothing": runFairTrial }),

@@ -41,7 +41,6 @@ export function clientOf(
   const bq = new BabelQueue(transport, {
     queue: QUEUE,
     companion: true,
-    deadLetter: true,
     ...options,
   });
   return { bq, jobs: new Jobs(bq) };

@@ -34,7 +34,8 @@ const write = (entry: Entry): void =>
 const store = needsStore(plan) ? new (await import("ioredis")).Redis(plan.storeUrl) : undefined;
 const bq = new BabelQueue(await transportOf(plan), {
   queue,
-  deadLetter: true,
+  // By default, a Lambda function hands a failed message back and writes no dead letter.
+  ...(trial.setUp === "sqs lambda" && { deadLetter: true }),
   concurrency: trial.handlers,
   stallAfterMs: 500,
   ...optionsOf(plan, store),

@@ -135,7 +135,7 @@ async function assertWorkerSettlesGated(
   const { queue, dead, peer } = fixture;
   const version = { "bq-schema-version": { DataType: "String", StringValue: "2" } };
   for (const body of bodies) await peer.send(queue, body, version);
-  if (value["dlq_write"] === "fails") await peer.forbidDead(queue, true);
+  if (value["dlq_write"] === "fails") fixture.forbidDead();
   const { bq, seen } = fixture.client(gatedOptions(value));
   await bq.consume({ maxMessages: bodies.length, waitMs: 5_000 });
   await bq.close();

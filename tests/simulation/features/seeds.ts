@@ -30,13 +30,13 @@ export function usesDefaults(seed: number): boolean {
 
 /**
  * Yields seeds forever: one with a fleet, one with only a fair queue, then eight with neither.
- * Every third such round uses the default options.
+ * In every third such round, the seeds without a fleet use the default options.
  */
 export function* mixedSeeds(): Generator<number, never, void> {
   let plainSeed = 1;
   for (let offset = 0;; offset++) {
     const shift = offset % 3 === 2 ? DEFAULTS_OFFSET : 0;
-    yield shift + FIRST_FLEET_SEED + offset;
+    yield FIRST_FLEET_SEED + offset;
     yield shift + FIRST_FAIR_SEED + offset;
     for (let n = 0; n < 8; n++) yield shift + plainSeed++;
   }

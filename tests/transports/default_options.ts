@@ -32,7 +32,7 @@ export interface DefaultsScenario {
 export async function assertDefaultRetries(
   { label, transport, queue, countDeadLetters, prefetch }: DefaultsScenario,
 ): Promise<void> {
-  await using bq = prefetch === undefined
+  const bq = prefetch === undefined
     ? new BabelQueue(transport)
     : new BabelQueue(transport, { prefetch });
   const failedAtMs: number[] = [];
@@ -45,13 +45,17 @@ export async function assertDefaultRetries(
     failedAtMs.push(performance.now());
     throw new Error("the database is down");
   });
-  await bq.publish(SAMPLE_URN, { isHealthy: false }, { queue, key: "failing" });
-  const running = bq.run({ queue });
-  await eventually(() => failedAtMs.length === 2);
-  await bq.publish(SAMPLE_URN, { isHealthy: true }, { queue, key: "healthy" });
-  await eventually(async () => await countDeadLetters() === 1, { timeoutMs: 90_000 });
-  await bq.close();
-  await running;
+  try {
+    await bq.publish(SAMPLE_URN, { isHealthy: false }, { queue, key: "failing" });
+    const running = bq.run({ queue });
+    await eventually(() => failedAtMs.length === 2);
+    await bq.publish(SAMPLE_URN, { isHealthy: true }, { queue, key: "healthy" });
+    await eventually(async () => await countDeadLetters() === 1, { timeoutMs: 90_000 });
+    await bq.stop();
+    await running;
+  } finally {
+    await bq.close();
+  }
 
   assert.equal(
     failuresBeforeHealthy,

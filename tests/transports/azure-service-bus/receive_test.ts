@@ -212,7 +212,8 @@ test("two workers keep the order of each session through retries", async (fixtur
   // Message n is in session n % 3. Each session has 120 messages, and a worker releases a session
   // after 100, so the sessions can move between the workers.
   await fixture.client().bq.publishMany(numberedMessages(360, 3));
-  for (const { bq } of [fixture.client(), fixture.client()]) {
+  const options = { retry: { baseMs: 0 } };
+  for (const { bq } of [fixture.client(options), fixture.client(options)]) {
     bq.handle(SAMPLE_URN, async (data, { attempt }) => {
       const n = Number(data["n"]);
       if (activeSessions.has(n % 3)) overlaps++;

@@ -28,8 +28,8 @@ for (const layout of ["legacy", "zset"] as const) {
         const stop = new AbortController();
         const bq = new BabelQueue(redis({ url: broker().url, layout }), {
           queue,
-          deadLetter: true,
           maxAttempts: 3,
+          retry: { baseMs: 0 },
           pollTimeoutMs: 100,
           onEvent(event) {
             if (event.type === "deadLettered") stop.abort();

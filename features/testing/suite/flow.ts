@@ -133,16 +133,14 @@ export const flowTests: readonly SuiteTest[] = [
       });
       const ids = await publishWithKeys(client, KEYS.slice(0, 3));
       const worker = fixture.startWorker(client);
-      // Without retries, the failure that opens the circuit dead-letters its message.
-      const expectedDeadLetters = maxAttempts === 1 ? 1 : 0;
-      await waitForHandled(client, ids.length - expectedDeadLetters);
+      await waitForHandled(client, ids.length);
       await worker.stop();
       const { events } = client;
-      equal(events.of("deadLettered").length, expectedDeadLetters, "the number of dead letters");
+      equal(events.of("deadLettered").length, 0, "the number of dead letters");
       equal(
-        sortedIds([...events.of("handled"), ...events.of("deadLettered")]),
+        sortedIds(events.of("handled")),
         ids.sort(),
-        "the ids of the handled and dead-lettered messages",
+        "the ids of the handled messages",
       );
       equal(events.of("paused")[0]?.reason, "circuitOpen", "the 'paused' event's reason");
       equal(events.of("resumed").length, 1, "the number of times that the circuit closed");

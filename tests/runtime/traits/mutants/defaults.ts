@@ -123,4 +123,20 @@ export const DEFAULTS_MUTANTS: readonly TraitMutant[] = [
     instead: `true`,
     killedBy: "tests/contract/departures_unit_test.ts",
   },
+  {
+    name: "the default wait blocks its key although the retry will be overtaken",
+    file: "runtime/worker/delivery_manager.ts",
+    symbol: "DeliveryManager.beginDefaultWait",
+    text: `!this.#order.retryKeepsPosition`,
+    instead: `false`,
+    killedBy: "tests/runtime/settle/default_backoff_test.ts",
+  },
+  {
+    name: "Service Bus: the default wait lets later messages of its session pass",
+    file: "runtime/worker/delivery_manager.ts",
+    symbol: "DeliveryManager.beginDefaultWait",
+    text: `!this.#order.retryKeepsPosition`,
+    instead: `true`,
+    killedBy: "tests/runtime/settle/default_backoff_test.ts",
+  },
 ];

@@ -76,6 +76,13 @@ groups:
         annotations:
           summary: Messages of {{ $labels.queue }} were dead-lettered or dropped
 
+      # The worker keeps such messages and stays ready, so no other rule shows this.
+      - alert: WritesRefused
+        expr: sum by (cluster, namespace, env, environment, queue) (increase(bq_problems_total{problem="writeFailed"}[5m])) > 0
+        for: 10m
+        annotations:
+          summary: The broker refuses retries or dead letters of {{ $labels.queue }}
+
       # A few retries are no incident: a quarter of the attempts must fail, and ten at least.
       - alert: QueueFailing
         expr: |

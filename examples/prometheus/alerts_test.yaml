@@ -208,6 +208,22 @@ tests:
           - labels: '{alertname="QueueFailing",queue="mail"}'
             value: 1
 
+  - name: the broker keeps refusing one queue's dead letters, and refuses another's once
+    interval: 1m
+    input_series:
+      - series: bq_ok{instance="a"}
+        values: 1x30
+      - series: bq_problems_total{queue="mail",problem="writeFailed"}
+        values: 0+1x30
+      - series: bq_problems_total{queue="orders",problem="writeFailed"}
+        values: 0x10 1x20
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples:
+          - labels: '{alertname="WritesRefused",queue="mail"}'
+            value: 1
+
   - name: messages wait in a small queue, but not in one that others keep up with, or that is paused
     interval: 1m
     input_series:

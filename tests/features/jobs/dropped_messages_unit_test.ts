@@ -258,7 +258,7 @@ for (
       attempt: 2,
       durationsMs: [100, 60_000],
       hookMs: 500,
-      expected: { results: ["done", "deadLettered"], state: "failed", finishedHooks: 1 },
+      expected: { results: ["done", "rejected"], state: "failed", finishedHooks: 1 },
     },
     {
       title: "a job with attempts left is retried",

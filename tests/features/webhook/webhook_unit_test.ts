@@ -292,21 +292,26 @@ test("webhook: an empty batch gets 200 and no results", async () => {
 });
 
 test("webhook: a dead-letter record keeps the bytes of its envelope", async () => {
-  await withClient({ maxAttempts: 1, deadLetter: true }, async ({ bq, transport }) => {
-    // Parsing and re-serializing would change the space and both numbers.
-    const data = '"data":{"id": 9007199254740993,"price":1.10}';
-    const request = await signedPost(`[${sampleBodyWith({ data })}]`);
-    assert.deepEqual(await send(bq, request, { queue: "in" }), {
-      status: 200,
-      results: [{ status: "deadLettered" }],
-    });
-    const [record] = await queuedBodies(transport, "in.dlq");
-    assert.ok(record!.includes(data), `the record is ${record}`);
-  });
+  await withClient(
+    { transport: memory({ like: memory() }), maxAttempts: 1, deadLetter: true },
+    async ({ bq, transport }) => {
+      // Parsing and re-serializing would change the space and both numbers.
+      const data = '"data":{"id": 9007199254740993,"price":1.10}';
+      const request = await signedPost(`[${sampleBodyWith({ data })}]`);
+      assert.deepEqual(await send(bq, request, { queue: "in" }), {
+        status: 200,
+        results: [{ status: "deadLettered" }],
+      });
+      const [record] = await queuedBodies(transport, "in.dlq");
+      assert.ok(record!.includes(data), `the record is ${record}`);
+    },
+  );
 });
 
 test("webhook: a message gets a retry if its dead-letter record cannot be written", async () => {
-  const transport = Object.assign(memory(), { publish: () => Promise.reject(new Error("full")) });
+  const transport = Object.assign(memory({ like: memory() }), {
+    publish: () => Promise.reject(new Error("full")),
+  });
   await withClient({ transport, deadLetter: true }, async ({ bq }) => {
     assert.deepEqual(await send(bq, await signedPost("not JSON")), {
       status: 503,
@@ -464,7 +469,7 @@ test("webhook: a message waits for a slow handler with the same key, without a r
 
 for (const concurrency of [1, 2, 4]) {
   test(`webhook: a failed dead-letter write blocks the rest of its key, at concurrency ${concurrency}`, async () => {
-    const transport = memory();
+    const transport = memory({ like: memory() });
     transport.publish = () => Promise.resolve([{ status: "failed", error: new Error("full") }]);
     await withClient({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
       let runs = 0;

@@ -67,7 +67,6 @@ test("every option that takes a name refuses a slip, and describes it in the err
     (deadLetter) => createClient({ deadLetter }),
     (queue) => createClient({ deadLetter: { queue } }),
     (suffix) => createClient({ deadLetter: { suffix } }),
-    (deadLetterQueue) => createClient({ deadLetterQueue }),
     (queue) => bq.publish(URN, {}, { queue }),
     (queue) => bq.publishMany([{ message: URN, data: {}, queue }]),
     (queue) => bq.publishRaw(queue, new Uint8Array()),

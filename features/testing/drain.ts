@@ -141,8 +141,13 @@ async function consumeAll(bq: BabelQueue, drainOptions: DrainOptions): Promise<C
  * Returns true if a pass may have made a retry ready before its backoff has elapsed. If the broker
  * cannot delay messages, the retry waits in the worker, which requeues it when the pass finishes.
  */
-function mayHaveRequeuedEarly(bq: BabelQueue, { retried, released }: ConsumeResult): boolean {
-  return bq.transport.policy.retryDelay.kind === "local" && retried + released > 0;
+function mayHaveRequeuedEarly(
+  bq: BabelQueue,
+  { retried, released, returned }: ConsumeResult,
+): boolean {
+  const { retry, retryDelay } = bq.transport.policy;
+  if (retry === "impossible") return released + returned > 0;
+  return retryDelay.kind === "local" && retried + released > 0;
 }
 
 /**

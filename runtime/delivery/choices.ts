@@ -58,6 +58,8 @@ export interface Choices {
    * or a Service Bus session.
    */
   readonly retryKeepsOrder: boolean;
+  /** True if the broker cannot retry, so that the worker runs all attempts itself. */
+  readonly retriesInPlace: boolean;
   /**
    * What the worker requeues before it runs a _suspect_, a message that may have crashed a worker:
    * everything that waits after the suspect, or only the other suspects.
@@ -101,6 +103,7 @@ export function choicesOf(policy: SettlementPolicy): Choices {
       : "requeue",
     isAlwaysOrdered: policy.retryDelay.kind === "tiers",
     retryKeepsOrder: countsRequeues,
+    retriesInPlace: policy.retry === "impossible",
     isolation: requeuesInPlace ? "requeueAll" : "requeueSuspects",
     isolationAwaitsPolls: policy.pollsOutlast === true,
     crashCountSource: policy.brokerCount,

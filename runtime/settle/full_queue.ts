@@ -23,7 +23,7 @@ import type { PendingSettlement } from "./settle_batch.ts";
 const COPY_RETRY_INTERVAL_MS = 30_000;
 
 /** Minimum wait after a handler defers. A deferral uses no attempt, so it could otherwise spin. */
-const MIN_DEFERRAL_WAIT_MS = 1_000;
+export const MIN_DEFERRAL_WAIT_MS = 1_000;
 
 /** How long a delivery waits in the worker, and what happens then. Times are by `Clock.elapsed`. */
 export interface QueueFullPlan {

@@ -10,51 +10,39 @@
  */
 
 import type { Deadline } from "../../internal/util/deadlines.ts";
-import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
+import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
-
-interface PendingRetry {
-  readonly cause: SettleCause;
-  readonly timer: Deadline;
-}
 
 /** The deliveries of one worker that are in the state `awaitingRetry`. */
 export class InPlaceRetries {
   readonly #env: DeliveryEnvironment;
-  readonly #pending: Map<ActiveDelivery, PendingRetry> = new Map();
+  readonly #timers: Map<ActiveDelivery, Deadline> = new Map();
 
   constructor(env: DeliveryEnvironment) {
     this.#env = env;
   }
 
   get size(): number {
-    return this.#pending.size;
-  }
-
-  /** The deliveries whose handler has deferred them. They use no attempt, and so may never end. */
-  get deferred(): ActiveDelivery[] {
-    return [...this.#pending].flatMap(([active, { cause }]) =>
-      cause === "deferred" ? [active] : []
-    );
+    return this.#timers.size;
   }
 
   /** Keeps a delivery for `delayMs`, and then calls `runAgain`, unless it was removed meanwhile. */
-  add(active: ActiveDelivery, cause: SettleCause, delayMs: number, runAgain: () => void): void {
+  add(active: ActiveDelivery, delayMs: number, runAgain: () => void): void {
     active.moveTo("awaitingRetry");
     // A timer of 0 would never fire on a fake clock that nobody advances.
     if (delayMs <= 0) return runAgain();
     const timer = this.#env.deadlines.add(delayMs, () => {
-      this.#pending.delete(active);
+      this.#timers.delete(active);
       runAgain();
     });
-    this.#pending.set(active, { cause, timer });
+    this.#timers.set(active, timer);
     // A worker that is stopping or paused requeues the delivery in its next pass.
     this.#env.wake();
   }
 
   remove(active: ActiveDelivery): void {
-    if (this.#pending.size === 0) return;
-    this.#env.deadlines.remove(this.#pending.get(active)?.timer);
-    this.#pending.delete(active);
+    if (this.#timers.size === 0) return;
+    this.#env.deadlines.remove(this.#timers.get(active));
+    this.#timers.delete(active);
   }
 }

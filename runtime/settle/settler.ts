@@ -35,13 +35,21 @@ import type { Decision, TimedSettlement } from "../delivery/decide.ts";
 import { notifyFailureListener } from "../delivery/final_failure.ts";
 import { BlockedWrites } from "./blocked_writes.ts";
 import { decideDelivery } from "./decide_delivery.ts";
-import { planForFullQueue, type QueueFullPlan, withRestOfDelay } from "./full_queue.ts";
+import {
+  MIN_DEFERRAL_WAIT_MS,
+  planForFullQueue,
+  type QueueFullPlan,
+  withRestOfDelay,
+} from "./full_queue.ts";
 import { InPlaceRetries } from "./in_place_retries.ts";
 import type { Reporter } from "./reporter.ts";
 import { ReturnLoops } from "./return_loops.ts";
 import { type PendingSettlement, settleBatch, type SettleListener } from "./settle_batch.ts";
 import { smallerSettlement, tooLargeText } from "./too_large.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
+
+/** A requeue that uses no attempt, and is reported as a release. */
+const DEFERRED_REQUEUE: Settlement = { kind: "return", unstarted: true };
 
 /** The delivery manager, as its settler sees it. */
 export interface SettlerOwner {
@@ -139,7 +147,6 @@ export class Settler implements SettleListener {
   endLocalDelays(): void {
     this.isShuttingDown = true;
     for (const active of [...this.#localDelays.keys()]) this.#endLocalDelay(active, true);
-    for (const active of this.inPlaceRetries.deferred) this.#requeueDeferred(active);
   }
 
   /**
@@ -182,21 +189,20 @@ export class Settler implements SettleListener {
   }
 
   #retryInPlace(active: ActiveDelivery, decision: Decision, cause: SettleCause): void {
-    if (this.isShuttingDown && cause === "deferred") return this.#requeueDeferred(active);
-    const { settlement, localDelayMs } = decision;
-    this.inPlaceRetries.add(active, cause, localDelayMs, () => {
+    const { settlement } = decision;
+    const isDeferral = cause === "deferred";
+    // A deferral uses no attempt, so it needs a minimum wait, and may repeat forever. `consume` must
+    // return, so it requeues the message, whose next delivery counts towards `maxMessages`.
+    const localDelayMs = decision.localDelayMs || (isDeferral ? MIN_DEFERRAL_WAIT_MS : 0);
+    if (isDeferral && this.#env.mode.endsWithQueue) {
+      return this.schedule(active, { settlement: DEFERRED_REQUEUE, localDelayMs }, cause);
+    }
+    this.inPlaceRetries.add(active, localDelayMs, () => {
       // The message blocks its partition as a requeued one would, which may become a stall.
       this.loops.settled(active.message.messageId, { kind: "return" }, cause);
       active.waitedMs += localDelayMs;
       this.#runNextAttempt(active, settlement);
     });
-  }
-
-  /** A worker that is ending cannot wait for a deferral, because that may repeat forever. */
-  #requeueDeferred(active: ActiveDelivery): void {
-    this.inPlaceRetries.remove(active);
-    if (active.state !== "deciding") active.moveTo("deciding");
-    this.#beginSettling(active, { kind: "return" }, "shutdown");
   }
 
   #startLocalDelay(active: ActiveDelivery, delay: Omit<LocalDelay, "sinceMs" | "timer">): void {

@@ -55,9 +55,8 @@ export class DeadLetterTopics {
     if (partitionCounts === undefined || partitionCounts.has(topic)) return;
     try {
       const replicas = await client.replicas?.(workTopic);
-      await client.createTopics([
-        { topic, configs: DEAD_LETTER_SETTINGS, ...(replicas !== undefined && { replicas }) },
-      ]);
+      const configs = { ...DEAD_LETTER_SETTINGS, ...await this.#sizeLimitOf(workTopic) };
+      await client.createTopics([{ topic, configs, ...(replicas !== undefined && { replicas }) }]);
     } catch (cause) {
       const advice = isNotAuthorized(cause)
         ? `give the user the right Create on that topic, or ${CREATE_TOPIC_ADVICE}`
@@ -68,5 +67,15 @@ export class DeadLetterTopics {
       );
     }
     await awaitTopics(client, [topic]);
+  }
+
+  /**
+   * Returns the work topic's limit on a record's size, because a record that does not fit its
+   * dead-letter topic would block its partition. Empty if the user may not read the settings.
+   */
+  async #sizeLimitOf(workTopic: string): Promise<Record<string, string>> {
+    const settings = await this.#client.configs([workTopic]).catch(() => undefined);
+    const maxBytes = settings?.get(workTopic)?.get("max.message.bytes");
+    return maxBytes === undefined ? {} : { "max.message.bytes": maxBytes };
   }
 }

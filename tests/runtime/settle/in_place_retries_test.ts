@@ -10,14 +10,15 @@
  */
 
 import assert from "node:assert/strict";
-import { DeferError, RetryAfterError } from "@bq/core";
+import { DeferError, memory, RetryAfterError } from "@bq/core";
 import { memoryCompanion } from "@bq/core/companion";
+import { drain } from "@bq/core/testing";
 import { text } from "../../fixtures/bytes.ts";
-import { advanceUntilSettled, URN } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { KAFKA_WITHOUT_TIERS as KAFKA } from "../traits/brokers.ts";
 import { type BrokerFixture, keyed, withBroker } from "../traits/fixture.ts";
-import type { SimulatedBroker } from "../traits/simulated_broker.ts";
+import { SimulatedBroker } from "../traits/simulated_broker.ts";
 
 function failFirstMessage(n: number): void {
   if (n === 0) throw new Error("connection refused");
@@ -133,8 +134,8 @@ for (
         throw new DeferError(5_000);
       });
       broker.put(keyed("a"));
-      const { returned } = await advanceUntilSettled(bq.consume({ waitMs: 50 }), clock);
-      assert.equal(returned, 1);
+      const { released } = await advanceUntilSettled(bq.consume({ waitMs: 50 }), clock);
+      assert.equal(released, 1);
     }));
 }
 
@@ -155,3 +156,43 @@ test("with a companion, consume() does not wait before a retry", () =>
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [0]);
   }));
+
+test("consume() stops at maxMessages although a deferred record blocks later ones", () =>
+  withBroker(KAFKA, {}, async ({ bq, broker, clock }) => {
+    bq.handle(URN, () => Promise.reject(new DeferError(5_000)));
+    broker.put(keyed("aaa"));
+    let hasReturned = false;
+    void bq.consume({ maxMessages: 5 }).then(() => hasReturned = true);
+    await clock.advance(60_000);
+    assert.equal(hasReturned, true);
+  }));
+
+test("a deferral waits 1 s even if maxLocalDelayMs is 0", () =>
+  withBroker(
+    KAFKA,
+    { retry: { maxLocalDelayMs: 0 } },
+    async ({ broker, clock, start, started }) => {
+      broker.put(keyed("a"));
+      // The bound only keeps a busy loop from hanging the test.
+      await start(() => started.length < 100 && Promise.reject(new DeferError(5_000)));
+      await clock.advance(2_500);
+      assert.equal(started.length, 3);
+    },
+  ));
+
+test("two failing suspects behind a circuit breaker both become dead letters", () =>
+  withBroker(KAFKA, { circuitBreaker: { window: 5 } }, async ({ broker, clock, seen, start }) => {
+    broker.put(keyed("ab").map((message) => ({ ...message, crashes: 1 })));
+    await start(() => failFirstMessage(0));
+    await clock.advance(1_200_000);
+    assert.equal(seen.of("deadLettered").length, 2);
+  }));
+
+test("drain() returns while a retry waits for a fake clock", () => {
+  const transport = memory({ like: new SimulatedBroker(KAFKA) });
+  return withClient({ transport, retry: { baseMs: 1_000 } }, async ({ bq }) => {
+    await bq.handle(URN, () => failFirstMessage(0)).publish(URN, {});
+    await assert.rejects(drain(bq, { untilEmpty: true }), { message: "connection refused" });
+    assert.equal((await bq.size()).ready, 1);
+  });
+});

@@ -32,6 +32,7 @@ const BASELINE: Choices = {
   rateLimited: "delay",
   isAlwaysOrdered: false,
   retryKeepsOrder: false,
+  retriesInPlace: false,
   isolation: "requeueAll",
   isolationAwaitsPolls: false,
   crashCountSource: "none",

@@ -183,7 +183,7 @@ for (const [name, traits] of Object.entries({ ARTEMIS, FAILOVER })) {
         const maxUnsettled = traits === FAILOVER ? 12_100 : 3_100;
         assert.ok(broker.mostUnsettled <= maxUnsettled, `${broker.mostUnsettled} were unsettled`);
         assert.equal(
-          seen.of("warning").filter(({ message }) => /is too full to accept/.test(message)).length,
+          seen.of("warning").filter(({ code }) => code === "localDelayLimit").length,
           1,
         );
       },

@@ -30,7 +30,7 @@ async function createWorkTopic(
   { fixture: { client } }: GroupFixture,
   topic: string,
 ): Promise<void> {
-  const configs = { "message.timestamp.type": "LogAppendTime" };
+  const configs = { "message.timestamp.type": "LogAppendTime", "max.message.bytes": "8000000" };
   await client.createTopics([{ topic, partitions: 3, replicas: 1, configs }]);
   await awaitTopics(client, [topic]);
 }
@@ -58,6 +58,7 @@ for (const [name, clientOf] of Object.entries(CLIENTS)) {
         assert.equal((await fixture.read(dead)).length, 3);
         const settings = (await fixture.client.configs([dead])).get(dead)!;
         assert.equal(settings.get("retention.ms"), "-1");
+        assert.equal(settings.get("max.message.bytes"), "8000000");
         assert.equal(settings.get("message.timestamp.type"), "LogAppendTime");
 
         await fixture.remove(dead);

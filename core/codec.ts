@@ -20,7 +20,7 @@ import { FORBIDDEN_META, SCHEMA_VERSION, SOURCE_LANG } from "./contract.ts";
 import type { Envelope, EnvelopeWarning, IncomingEnvelope, JsonObject } from "./envelope.ts";
 import { BabelQueueError, EnvelopeKeyError } from "./errors.ts";
 import { isObject, ownProperty, urnOrEmpty } from "./fold.ts";
-import { applyToJson, assertWritable, toJson } from "./json.ts";
+import { applyToJson, assertWritable, envelopeToJson } from "./json.ts";
 import { checkedData, checkedExtensions, checkedQueue, checkedUrn, traceIdOf } from "./make.ts";
 import type { PolyglotMessage } from "./polyglot_message.ts";
 import { decodeBody } from "./reading.ts";
@@ -255,7 +255,7 @@ function encode(input: IncomingEnvelope): string {
       throw new EnvelopeKeyError(pointer, `Cannot encode ${pointer}: the field is forbidden`);
     }
   }
-  return toJson(envelope, "") ?? "{}";
+  return envelopeToJson(envelope);
 }
 
 /**

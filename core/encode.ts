@@ -55,8 +55,7 @@ export interface EncodeNewOptions {
    */
   readonly memo?: EncodeMemo | undefined;
   /**
-   * Called to warn about a message that may not arrive intact: the .NET SDK could not read it, or
-   * it contains a `Buffer` or a typed array, which arrives as an object of numbers.
+   * Called to warn about a message that the .NET SDK could not read.
    *
    * @default {undefined}
    */
@@ -108,9 +107,6 @@ export function encodeNewText(
   const onFault = notPortable && ((fault: Fault) => notPortable(fault, urn));
   const extensionsJson = meta ? encodeExtensions(meta, onFault) : "";
   const dataJson = toJson(checkedData(data), "/data", onFault);
-  // `toJson` reports a nested `Buffer`. It cannot tell that `data` itself is one, because
-  // `checkedData` has already converted it to a plain object with its `toJSON`.
-  if (ArrayBuffer.isView(data)) onFault?.("bytes");
   const traceId = traceIdOf(givenTraceId, newId);
   const id = messageId ?? newId();
   // An id from `uuid` has nothing to escape. Only an id from the caller or a custom `newId` may.

@@ -1,11 +1,12 @@
 /**
- * Enforces limits on the size and complexity of a received body. The checks run on the raw bytes,
+ * Enforces limits on the size and complexity of a body. The checks run on the raw bytes,
  * so that a body that would be too costly to parse is never parsed.
  *
  * @module
  */
 
 import { MAX_NESTING } from "./contract.ts";
+import { BabelQueueError } from "./errors.ts";
 
 /** Limits on a received body. A body that exceeds any is _poison_: it never reaches a handler. */
 export interface BodyLimits {
@@ -61,6 +62,35 @@ export function findExceededLimit(body: Uint8Array, limits: Required<BodyLimits>
     return `the body has more than ${maxValues} values, which is limits.maxValues`;
   }
   return nesting > maxNesting ? `the body nests deeper than ${maxNesting} levels` : null;
+}
+
+/**
+ * Returns the limits on the bodies that a client publishes. A client may lower its limits to suit
+ * its own heap, which says nothing about the workers that it publishes to, so only raised ones count.
+ */
+export function publishLimitsOf(
+  { maxBytes, maxValues }: Required<BodyLimits>,
+): Required<BodyLimits> {
+  return {
+    ...DEFAULT_LIMITS,
+    maxBytes: Math.max(maxBytes, DEFAULT_LIMITS.maxBytes),
+    maxValues: Math.max(maxValues, DEFAULT_LIMITS.maxValues),
+  };
+}
+
+/** Throws `invalid_data` for a new body that a worker with these limits would treat as poison. */
+export function assertWithinLimits(
+  queue: string,
+  body: Uint8Array,
+  limits: Required<BodyLimits>,
+): void {
+  const exceededLimit = findExceededLimit(body, limits);
+  if (exceededLimit === null) return;
+  throw new BabelQueueError(
+    "invalid_data",
+    `Cannot publish to '${queue}': ${exceededLimit}; send less data, or raise 'limits' on the ` +
+      "BabelQueue that publishes and on its workers",
+  );
 }
 
 /** Counts the values and the nesting depth of JSON. It stops once either exceeds its maximum. */

@@ -167,7 +167,13 @@ export class BabelQueue implements AsyncDisposable {
       : undefined;
     this.#companion = companion;
     this.#inspection = { transport, connection, clock, companion };
-    this.#publisher = new Publisher({ ...this.#inspection, deadlines, queue, hub: this.#hub });
+    this.#publisher = new Publisher({
+      ...this.#inspection,
+      deadlines,
+      queue,
+      limits,
+      hub: this.#hub,
+    });
     this.#handlerRunner = {
       maxAttempts: this.#options.maxAttempts,
       plugins: [],

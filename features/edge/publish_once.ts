@@ -7,6 +7,7 @@
 import { systemClock, systemRandom } from "../../core/clock.ts";
 import { encodeNew } from "../../core/encode.ts";
 import { sanitizeHeaders } from "../../core/headers.ts";
+import { assertWithinLimits, DEFAULT_LIMITS } from "../../core/limits.ts";
 import { warnOnceEach } from "../../core/portable.ts";
 import {
   PUBLISH_CHECKS,
@@ -19,7 +20,7 @@ import { assertCanDelay, cancelableUnsupportedError } from "../../transports/kit
 import type { Transport } from "../../transports/kit/transport.ts";
 
 const warn = (message: string): void => console.warn(`BabelQueue: ${message}`);
-/** Warns once per kind of payload value that is not portable, such as a typed array. */
+/** Warns once per kind of payload value that is not portable, such as a lone surrogate. */
 const warnNotPortable = /* @__PURE__ */ warnOnceEach(warn);
 
 /**
@@ -69,6 +70,8 @@ export async function publishOnce(
     canonical: true, // Tells the transport that this library encoded the body.
     ...(key !== undefined && { key }),
   } as const;
+  assertWithinLimits(queue, body, DEFAULT_LIMITS);
+  if (headers) transport.checkHeaders?.(queue, message.headers);
   if (message.delayMs > 0) assertCanDelay(queue, message.delayMs, transport);
   return await withTimeout(timeoutMs, clock, checkedOptions.signal, async (signal) => {
     await transport.open({

@@ -5,6 +5,7 @@
  */
 
 import { systemClock, systemRandom } from "../../core/clock.ts";
+import { DEFAULT_LIMITS } from "../../core/limits.ts";
 import { Deadlines } from "../../internal/util/deadlines.ts";
 import {
   callable,
@@ -97,6 +98,7 @@ export class BabelPublisher implements AsyncDisposable {
       deadlines: this.#deadlines,
       queue,
       hub: this.#hub,
+      limits: DEFAULT_LIMITS,
       companion: undefined,
     });
   }

@@ -225,8 +225,10 @@ export interface BabelQueueOptions extends FlowOptions {
   /**
    * Limits on a received body. A body that exceeds one is poison, and is not parsed.
    *
-   * They apply to each message, and also to webhooks and redrives, but not to `publish` or
+   * They apply to each message, and also to webhooks and redrives, but not to
    * `EnvelopeCodec.decode`. The broker's driver still reads the whole body.
+   *
+   * `publish` refuses a body above `maxBytes` or `maxValues`, or above the default if that is larger.
    *
    * @default {{ maxBytes: 67108864, maxValues: 2000000, maxNesting: 1000 }}
    */

@@ -6,6 +6,7 @@
 
 import { isBytes } from "../../core/bytes.ts";
 import type { Clock } from "../../core/clock.ts";
+import { orUndefined } from "../../core/thrown.ts";
 import type { MessageDefinition } from "./message.ts";
 import {
   abortSignal,
@@ -78,7 +79,7 @@ export interface MessageOptions {
   readonly cancelable?: boolean;
   /**
    * The message's headers. Entries with an empty name or value are dropped. All are dropped if the
-   * broker does not support headers.
+   * broker does not support headers. A function, or an object without a text of its own, is refused.
    *
    * @default {undefined}
    */
@@ -186,13 +187,34 @@ const checkMessageKey: OptionCheck = (name, value) => {
     refuseOption(name, value, "a string, bytes or null");
   }
 };
-/** Refuses class instances, such as a `Map`, because a serializer may not see their entries. */
-const checkPlainObject: OptionCheck = (name, value) => {
-  if (isPlainObject(value)) return;
-  refuseOption(name, value, "a plain object; convert Headers or a Map with Object.fromEntries()");
+const checkHeaders: OptionCheck = (name, headers) => {
+  // Refuse class instances, such as a `Map`, because a serializer may not see their entries.
+  if (!isPlainObject(headers)) {
+    refuseOption(
+      name,
+      headers,
+      "a plain object; convert Headers or a Map with Object.fromEntries()",
+    );
+  }
+  for (const header of Object.keys(headers)) {
+    if (hasOwnText(headers[header])) continue;
+    refuseOption(
+      `${name}.${header}`,
+      headers[header],
+      "a string; for an object, use JSON.stringify()",
+    );
+  }
 };
 
-function isPlainObject(value: unknown): boolean {
+/** Returns false if converting a value to a string gives source code, `[object …]` or an error. */
+function hasOwnText(value: unknown): boolean {
+  if (typeof value !== "object" || value === null) return typeof value !== "function";
+  return orUndefined(() =>
+    Array.isArray(value) ? value.every(hasOwnText) : !/^\[object .*\]$/.test(String(value))
+  ) ?? false;
+}
+
+function isPlainObject(value: unknown): value is Readonly<Record<string, unknown>> {
   if (typeof value !== "object" || value === null || Array.isArray(value)) return false;
   const prototype: unknown = Object.getPrototypeOf(value);
   // An object from another realm has a different `Object.prototype`, so test the chain's length.
@@ -209,7 +231,7 @@ export const RAW_CHECKS: ChecksByOption<PublishRawOptions> = {
   key: checkMessageKey,
   delayMs: duration(0),
   at: checkDate,
-  headers: checkPlainObject,
+  headers: checkHeaders,
   ...SEND_CHECKS,
 };
 /** One check for each option of `publish`. */

@@ -2,7 +2,7 @@
  * Publishes the messages of one client. A publish has three stages:
  *
  * 1. _Prepare_: encode the envelope, and validate the data against its schema.
- * 2. Run the plugins, which may change the message.
+ * 2. Run the plugins, which may change the message, and then check its size and headers.
  * 3. _Send_: connect if necessary, call the transport, and await the broker's confirmation. A
  *    client with a _companion_, a store for delayed and cancelable messages, sends through that.
  *
@@ -22,6 +22,7 @@ import type { Clock } from "../../core/clock.ts";
 import { EncodeMemo, encodeNew } from "../../core/encode.ts";
 import { BabelQueueError, PublishManyError, type PublishResult } from "../../core/errors.ts";
 import { sanitizeHeaders } from "../../core/headers.ts";
+import { assertWithinLimits, type BodyLimits, publishLimitsOf } from "../../core/limits.ts";
 import { asError, codeOf } from "../../core/thrown.ts";
 import { checkOptions, plainName, refuseOption, text } from "../../internal/util/option_checks.ts";
 import { assertCanDelay, cancelableUnsupportedError } from "../../transports/kit/rules.ts";
@@ -101,6 +102,8 @@ export interface PublisherEnvironment {
   readonly deadlines: Deadlines;
   readonly queue: string;
   readonly hub: EventHub;
+  /** The client's option `limits`. */
+  readonly limits: Required<BodyLimits>;
   readonly companion: CompanionSlot | undefined;
 }
 
@@ -121,10 +124,12 @@ export class Publisher {
   /** Includes the plugins that take no part in a publish. */
   readonly #allPlugins: Plugin[] = [];
   readonly #warnings: PublishWarnings;
+  readonly #limits: Required<BodyLimits>;
 
   constructor(env: PublisherEnvironment) {
     this.#env = env;
     this.#warnings = new PublishWarnings(env);
+    this.#limits = publishLimitsOf(env.limits);
   }
 
   /** Adds a plugin as the innermost layer. */
@@ -168,7 +173,7 @@ export class Publisher {
         if (result!.status !== "confirmed") throw result!.error;
         return result!.id;
       }
-      const { queue, outgoing, id } = encoded;
+      const { queue, outgoing, id } = this.#checkNew(encoded);
       const outcomes = await this.#send(queue, [outgoing], deadline);
       throwUnlessConfirmed(outcomes[0]!, queue);
       return id;
@@ -190,6 +195,7 @@ export class Publisher {
     plainName("queue", queue);
     if (!isBytes(body)) refuseOption("body", body, "a Uint8Array");
     const outgoing = this.#createOutgoing(queue, copyBytes(body), options);
+    if (outgoing.headers) this.#env.transport.checkHeaders?.(queue, outgoing.headers);
     this.#warnings.warnOfTimestamp(queue, options);
     const deadline = this.#beginPublish(options);
     try {
@@ -222,7 +228,7 @@ export class Publisher {
       }
       const results = plugins.length > 0
         ? await this.#sendThroughPlugins(plugins, messages, deadline)
-        : await this.#sendByQueue(messages, deadline);
+        : await this.#sendByQueue(this.#checkAllNew(messages), deadline);
       if (results.some((result) => result.status !== "confirmed")) {
         throw new PublishManyError(results);
       }
@@ -290,7 +296,9 @@ export class Publisher {
       plugins,
       messages.map((message) => new PublishMessage(message, deadline.calledOff)),
       (message) =>
-        message.toPrepared(this.#createOutgoing.bind(this), this.#warnings.warnNotPortable),
+        this.#checkNew(
+          message.toPrepared(this.#createOutgoing.bind(this), this.#warnings.warnNotPortable),
+        ),
       (batch) => {
         // If `sendResults` is set, the publish was called off while a plugin held it up. The caller
         // already has its error, and may have rolled back the transaction that the store uses.
@@ -478,6 +486,27 @@ export class Publisher {
     };
     this.#warnings.warnOfTimestamp(queue, options);
     return { queue, outgoing, id, urn, traceId, createdAtMs, options };
+  }
+
+  /**
+   * Returns a new message, or throws if a worker would not accept its body or the broker would not
+   * carry its headers. It must run after the plugins, which may shrink the body or add headers.
+   */
+  #checkNew(message: Prepared): Prepared {
+    const { queue, outgoing: { body, headers } } = message;
+    assertWithinLimits(queue, body, this.#limits);
+    if (headers) this.#env.transport.checkHeaders?.(queue, headers);
+    return message;
+  }
+
+  #checkAllNew(messages: readonly Prepared[]): readonly Prepared[] {
+    return messages.map((message, index) => {
+      try {
+        return this.#checkNew(message);
+      } catch (error) {
+        return rethrowWithIndex(index)(error);
+      }
+    });
   }
 
   /** Builds what is passed to the transport. Throws if the requested delay is not supported. */

@@ -51,6 +51,7 @@ export function defineTransport<Connection, Handle, More extends object = object
     capabilities,
     policy,
     forCompanion: { checkName: (queue) => driver.checkName?.(queue), ...driver.forCompanion },
+    ...(driver.checkHeaders && { checkHeaders: driver.checkHeaders.bind(driver) }),
     open: (context, options) => lifeCycle.open(context, options),
     publish(queue, messages, options) {
       try {

@@ -35,7 +35,7 @@ import type {
  *   receipt.
  */
 export interface Driver<Connection, Handle>
-  extends Pick<Transport, "name" | "capabilities" | "policy" | "forCompanion"> {
+  extends Pick<Transport, "name" | "capabilities" | "policy" | "forCompanion" | "checkHeaders"> {
   /**
    * The broker's name as it appears in error messages, such as `Service Bus`.
    *

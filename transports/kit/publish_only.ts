@@ -25,7 +25,7 @@ export type PublishFunction = (
  * @returns The transport, not yet open.
  */
 export function publishOnlyTransport(
-  facts: Pick<Transport, "name" | "capabilities" | "policy" | "forCompanion"> & {
+  facts: Pick<Transport, "name" | "capabilities" | "policy" | "forCompanion" | "checkHeaders"> & {
     readonly subpath: string;
   },
   open: (context: TransportContext, closing: AbortSignal) => PublishFunction,
@@ -39,6 +39,7 @@ export function publishOnlyTransport(
     name,
     policy,
     forCompanion: facts.forCompanion ?? {},
+    ...(facts.checkHeaders && { checkHeaders: facts.checkHeaders }),
     capabilities: Object.freeze({ ...capabilities, peek: false, size: false }),
     open(context) {
       const { aborted } = closeController.signal;

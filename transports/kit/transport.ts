@@ -663,6 +663,12 @@ export interface Transport extends AsyncDisposable {
     messages: readonly Outgoing[],
     options?: SignalOptions,
   ): Promise<readonly PublishOutcome[]>;
+  /**
+   * Throws if the broker cannot carry all the headers of a new message. The client calls it after
+   * the plugins and before an outbox or a timer stores the message, so the transport may not be open
+   * yet. It is never called for a retry, a dead letter or a message that is already stored.
+   */
+  checkHeaders?(queue: string, headers: Readonly<Record<string, string>>): void;
   /** Subscribes to a queue. Resolves once messages can be received. */
   subscribe(queue: string, options: SubscribeOptions): Promise<Subscription>;
   /** Reads waiting messages without removing any. */

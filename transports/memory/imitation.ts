@@ -10,8 +10,9 @@ import { type Driver, type Outgoing, refuseDelays, type Transport } from "../kit
 /** Wraps `driver` so that it supports delays, retries and headers as the second argument does. */
 export function withLimitsOf<Connection, Handle>(
   driver: Driver<Connection, Handle>,
-  { capabilities: { publishDelay, headers: hasHeaders }, policy, forCompanion = {} }: Transport,
+  like: Transport,
 ): Driver<Connection, Handle> {
+  const { capabilities: { publishDelay, headers: hasHeaders }, policy, forCompanion = {} } = like;
   const { broker, retry, retryDelay, release } = policy;
   const { delayStepMs = 0, publishDelayOf, staysInPlace, ownCompanion } = forCompanion;
   // `from` is dropped too, because the message would inherit that delivery's headers.
@@ -35,6 +36,7 @@ export function withLimitsOf<Connection, Handle>(
       ...(publishDelayOf && { publishDelayOf }),
       ...(staysInPlace && { staysInPlace }),
     },
+    ...(like.checkHeaders && { checkHeaders: like.checkHeaders.bind(like) }),
     publish(connection, queue, messages, signal) {
       refuseDelays(queue, messages, publishDelayOf?.(queue) ?? publishDelay);
       return driver.publish(

@@ -158,6 +158,7 @@ export class PlainValidation extends CompleteValidation implements DetailedValid
   readonly canonical = false;
   readonly #dataText: string;
   #envelope: IncomingEnvelope | undefined;
+  #inexactIntegers: boolean | undefined;
 
   constructor(members: PlainMembers, data: JsonObject, dataText: string) {
     super();
@@ -175,7 +176,8 @@ export class PlainValidation extends CompleteValidation implements DetailedValid
   }
 
   get inexactIntegers(): boolean {
-    return mayHoldLongInteger(this.#dataText) && holdsLongInteger(this.#dataText);
+    return this.#inexactIntegers ??= mayHoldLongInteger(this.#dataText) &&
+      holdsLongInteger(this.#dataText);
   }
 
   envelope(): IncomingEnvelope {

@@ -145,7 +145,9 @@ function validateArray(schema: JsonSchema, value: readonly unknown[], path: stri
 
 function validateNumber(schema: JsonSchema, value: number | bigint, path: string): string | null {
   const minimum = schema["minimum"];
-  return typeof minimum === "number" && value < minimum ? violation(path, "below_minimum") : null;
+  // A `minimum` beyond 2^53 was rounded when the schema was parsed, so round the value too.
+  const isBelow = typeof minimum === "number" && Number(value) < minimum;
+  return isBelow ? violation(path, "below_minimum") : null;
 }
 
 /** Lengths are in Unicode code points, not in UTF-16 units. Contract: C281. */
@@ -167,9 +169,13 @@ function countCodePoints(text: string): number {
   return count;
 }
 
-/** Deep equality that ignores key order and treats `1` and `1n` as equal. Contract: C284. */
+/**
+ * Compares a schema's constant `a` with a value `b`. It ignores key order, and treats `1` and `1n`
+ * as equal. Contract: C284.
+ */
 function deepEqual(a: unknown, b: unknown): boolean {
-  if (isNumeric(a) && isNumeric(b)) return a == b;
+  // A constant beyond 2^53 was rounded when the schema was parsed, so round the value too.
+  if (isNumeric(a) && isNumeric(b)) return typeof a === "number" ? a === Number(b) : a == b;
   if (Array.isArray(a) || Array.isArray(b)) {
     return Array.isArray(a) && Array.isArray(b) && a.length === b.length &&
       a.every((item, index) => deepEqual(item, b[index]));

@@ -13,6 +13,7 @@
  * @module
  */
 
+import { SOURCE_LANG } from "../../core/contract.ts";
 import type { Envelope, JsonObject } from "../../core/envelope.ts";
 import { bypassExternalEffects, isReplay, recordHeaders } from "../../core/headers.ts";
 import type { BodyLimits } from "../../core/limits.ts";
@@ -167,8 +168,8 @@ export interface ContextParts {
   /** Reads the envelope; called once, on first use. */
   readonly readEnvelope: () => Envelope;
   readonly data: unknown;
-  /** The handler's option `bigint`, which keeps large integers in the payload exact. */
-  readonly bigint: boolean;
+  /** The handler's option `bigint`. */
+  readonly bigint: boolean | undefined;
   /** The client's limits on the size and nesting of a received body. */
   readonly limits: Required<BodyLimits>;
   /** Warns if a key function returns a different key for the decrypted payload. */
@@ -272,9 +273,12 @@ export class MessageContext implements HandlerContext {
     return this.#parts.delivery;
   }
 
-  /** The handler's option `bigint`, for a plugin that parses JSON. */
-  get bigint(): boolean {
-    return this.#parts.bigint;
+  /**
+   * How a plugin must parse this message's integers beyond 2^53: as `bigint` if true, and rounded if
+   * false. If undefined, an integer stays a number if that prints the same digits.
+   */
+  get bigint(): boolean | undefined {
+    return this.#parts.bigint ?? (this.envelope.meta.lang === SOURCE_LANG ? undefined : true);
   }
 
   /** The client's option `limits`, for a plugin that parses JSON. */

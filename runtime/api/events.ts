@@ -332,7 +332,6 @@ export type WarningCode =
   | "urnAlias"
   | "jobIgnored"
   | "incompleteEnvelope"
-  | "inexactIntegers"
   | "routeMismatch"
   | "laravelJob"
   | "delayCut"

@@ -136,7 +136,18 @@ export async function validate<Input, Output>(
   definition: MessageDefinition<Input, Output>,
   value: unknown,
 ): Promise<Output> {
-  const result = await definition.schema["~standard"].validate(value);
+  return outputOf(definition, await definition.schema["~standard"].validate(value));
+}
+
+/**
+ * Returns the output of a schema's result.
+ *
+ * @throws {InvalidPayloadError} naming the first violation.
+ */
+export function outputOf<Input, Output>(
+  definition: MessageDefinition<Input, Output>,
+  result: StandardResult<Output>,
+): Output {
   if (result && result.issues === undefined) return result.value;
   // A faulty schema may return no result at all, which counts as a rejection too.
   const firstIssue = result?.issues?.[0];
@@ -146,9 +157,15 @@ export async function validate<Input, Output>(
   );
 }
 
-function formatIssuePath(issue: StandardIssue | undefined): string {
-  const segments = (issue?.path ?? []).map((segment) =>
-    String(typeof segment === "object" ? segment?.key : segment)
+/** Returns the keys that lead to an issue's value. */
+export function pathOf(issue: StandardIssue | undefined): string[] {
+  return Array.from(
+    issue?.path ?? [],
+    (segment) => String(typeof segment === "object" ? segment?.key : segment),
   );
+}
+
+function formatIssuePath(issue: StandardIssue | undefined): string {
+  const segments = pathOf(issue);
   return segments.length === 0 ? "<root>" : segments.join(".");
 }

@@ -57,9 +57,12 @@ export interface HandleOptions {
    */
   readonly timeoutMs?: number;
   /**
-   * Parses integers beyond 2^53 in `data` as `bigint`, instead of rounding them.
+   * If true, every integer beyond 2^53 in `data` is a `bigint`. If false, it is rounded to a number.
    *
-   * @default {false}
+   * Without the option, such an integer keeps its digits. It is a `bigint`, except where a number
+   * prints the same digits and either JavaScript sent the message or the schema wants a number.
+   *
+   * @default {undefined}
    */
   readonly bigint?: boolean;
   /**
@@ -99,7 +102,7 @@ export interface HandlerRoute {
   readonly maxAttempts: number | undefined;
   readonly retry: RetryOptions | undefined;
   readonly timeoutMs: number | undefined;
-  readonly bigint: boolean;
+  readonly bigint: boolean | undefined;
   readonly onFinalFailure: HandleOptions["onFinalFailure"];
   /** A built-in middleware that wraps all plugins. Only the handler of a job has one. */
   readonly around: Middleware | undefined;
@@ -246,8 +249,7 @@ export class Router {
       );
     }
     const options = checkOptions(uncheckedOptions, handlerOptionChecks(isBatchHandler));
-    const { queue, maxAttempts, timeoutMs, bigint = false, maxSize = 100, maxWaitMs = 100 } =
-      options;
+    const { queue, maxAttempts, timeoutMs, bigint, maxSize = 100, maxWaitMs = 100 } = options;
     const retry = options.retry === undefined ? undefined : checkRetryOptions(options.retry);
     const routes = this.#routesByUrn.get(urn) ?? [];
     const conflictingRoute = routes.find((route) =>

@@ -28,6 +28,7 @@ import { validateBody, type Validation } from "../../core/reading.ts";
 import { uuid } from "../../core/uuid.ts";
 import type { Choices } from "./choices.ts";
 import { type Outcome, writesDeadLetters } from "./decide.ts";
+import { readForHandler } from "./long_integers.ts";
 import type { WarningCode } from "../api/events.ts";
 import { crashVerdict, neverSettledError, type Suspicion } from "../isolation/verdict.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
@@ -111,8 +112,6 @@ export interface ExaminationRules {
 export interface ExaminationWarning {
   readonly code: WarningCode;
   readonly message: string;
-  /** True if the warning is emitted only once for each URN. */
-  readonly once?: true;
 }
 
 /** The result of {@linkcode examine}. */
@@ -146,8 +145,7 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
   }
   // Some brokers' contracts make an invalid number or string poison anywhere in the body. The
   // option `wide` then extends the validation to the fields outside `data`.
-  const validatesWholeBody = rules.choices.validatesAll;
-  let body = validateBody(bytes, { wide: validatesWholeBody });
+  const body = validateBody(bytes, { wide: rules.choices.validatesAll });
   const envelopeFields = body.route;
   const poisonReason = delivery.undecodable
     ? "unreadable to the transport"
@@ -166,10 +164,6 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
   const brokerUrn = delivery.route;
   const urn = chooseRoutingUrn(brokerUrn, bodyUrn);
   const handlerRoute = rules.router.find(urn, queue);
-  // The first parse rounded large integers, and this handler wants them exact.
-  if (handlerRoute?.bigint && body.inexactIntegers) {
-    body = validateBody(bytes, { bigint: true, wide: validatesWholeBody });
-  }
   const earlierDeliveries = reconcile(envelopeFields.attempts, brokerCounters);
   const maxAttempts = handlerRoute?.maxAttempts ?? rules.options.maxAttempts;
   // A crash casts suspicion on every message in the worker. `crashVerdict` clears this message,
@@ -207,7 +201,13 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
   }
   if (!neverSettled) {
     const suspect = verdict === "clear" ? undefined : verdict;
-    return { message, next: { kind: "dispatch", route: handlerRoute, body, suspect }, warnings };
+    const next: Dispatch = {
+      kind: "dispatch",
+      route: handlerRoute,
+      body: readForHandler(bytes, handlerRoute.bigint, body),
+      suspect,
+    };
+    return { message, next, warnings };
   }
   const deliveryCount = Math.max(earlierDeliveries, delivery.crashes ?? 0);
   const error = neverSettledError(envelopeFields.messageId, queue, deliveryCount, maxAttempts);
@@ -250,10 +250,7 @@ function collectWarnings(
   handlerRoute: HandlerRoute | undefined,
 ): readonly ExaminationWarning[] {
   const isIncomplete = body.missing.length > 0 && handlerRoute !== undefined;
-  const hasRoundedIntegers = handlerRoute?.bigint === false && body.inexactIntegers;
-  if (urn === bodyUrn && body.warnings.length === 0 && !isIncomplete && !hasRoundedIntegers) {
-    return NO_WARNINGS;
-  }
+  if (urn === bodyUrn && body.warnings.length === 0 && !isIncomplete) return NO_WARNINGS;
   const warnings: ExaminationWarning[] = [];
   if (urn !== bodyUrn) {
     warnings.push({
@@ -268,12 +265,6 @@ function collectWarnings(
   if (isIncomplete) {
     const message = `the envelope is missing ${body.missing.join(", ")}`;
     warnings.push({ code: "incompleteEnvelope", message });
-  }
-  if (hasRoundedIntegers) {
-    const message =
-      "the data contains integers beyond 2^53, which were rounded; set the handler option " +
-      "'bigint' to keep them exact";
-    warnings.push({ code: "inexactIntegers", message, once: true });
   }
   return warnings;
 }

@@ -13,12 +13,12 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { validateBody } from "../../core/reading.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery, FinalFailure } from "./active_delivery.ts";
 import { isFinalFailure, type Outcome } from "./decide.ts";
 import type { DeliveryEnvironment } from "./environment.ts";
 import { createContext } from "./handler.ts";
+import { readForHandler } from "./long_integers.ts";
 import type { Run } from "./run.ts";
 
 /** The timeout of one call of `onFinalFailure`. */
@@ -74,11 +74,8 @@ export async function callHook(
   active: ActiveDelivery,
   run: Run,
   { outcome, route }: FinalFailure,
-  { runner, choices }: DeliveryEnvironment,
+  { runner }: DeliveryEnvironment,
 ): Promise<void> {
-  const body = validateBody(active.delivery.body, {
-    bigint: route.bigint,
-    wide: choices.validatesAll,
-  });
+  const body = readForHandler(active.delivery.body, route.bigint);
   await route.onFinalFailure!(outcome.error, createContext(runner, active, run, { route, body }));
 }

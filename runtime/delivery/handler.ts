@@ -18,13 +18,14 @@
  * @module
  */
 
-import { validateBody } from "../../core/reading.ts";
 import type { ActiveDelivery } from "./active_delivery.ts";
 import type { BatchOwner, Reread } from "./batch_call.ts";
 import { type ContextParts, type Handler, MessageContext, type Slot } from "../api/context.ts";
 import { type Dispatch, envelopeFor } from "./examine.ts";
+import { validateFittingIntegers } from "./fit_integers.ts";
+import { readForHandler } from "./long_integers.ts";
 import type { ClientInternals, FinalFailureListener } from "../api/internals.ts";
-import { validate } from "../api/message.ts";
+import { type MessageDefinition, validate } from "../api/message.ts";
 import { watchMiddlewareForMissingNext } from "../api/missing_next.ts";
 import {
   activePlugins,
@@ -237,7 +238,7 @@ export function runHandler(
     for (const check of checks) await check(innerCtx.urn, innerCtx.data);
     const data: unknown = definition === undefined
       ? innerCtx.data
-      : await validate(definition, innerCtx.data);
+      : await applySchema(definition, innerCtx.data, dispatch);
     const pendingCharge = isRateLimited && !run.hasEnded &&
       owner.chargeRateLimits(active, "atHandler");
     if (pendingCharge) await pendingCharge;
@@ -263,6 +264,18 @@ export function runHandler(
   );
 }
 
+/** Validates a handler's payload, and returns the schema's output. */
+function applySchema(
+  definition: MessageDefinition<unknown, unknown>,
+  payload: unknown,
+  { route, body }: Dispatch,
+): Promise<unknown> {
+  // A payload that a plugin has replaced, as by decrypting it, may have gained long integers.
+  const mayNeedFitting = route.bigint === undefined &&
+    (payload !== body.data || body.inexactIntegers);
+  return (mayNeedFitting ? validateFittingIntegers : validate)(definition, payload);
+}
+
 /**
  * Returns a function that decodes, checks and validates the payload again. If a batch handler
  * changes its data and then throws, an item that is retried alone needs the original. A snapshot
@@ -271,13 +284,17 @@ export function runHandler(
 function createRereader(
   { delivery, message }: ActiveDelivery,
   run: Run,
-  { route: { bigint, definition } }: Dispatch,
+  dispatch: Dispatch,
   checks: readonly PayloadCheck[],
 ): Reread {
+  const { bigint, definition } = dispatch.route;
   return async () => {
-    const payload = run.plaintext ?? validateBody(delivery.body, { bigint }).data;
+    const payload = run.plaintext ?? readForHandler(delivery.body, bigint).data;
     for (const check of checks) await check(message.urn, payload);
-    return { payload, data: definition ? await validate(definition, payload) : payload };
+    return {
+      payload,
+      data: definition ? await applySchema(definition, payload, dispatch) : payload,
+    };
   };
 }
 

@@ -7,9 +7,10 @@
 
 import { InvalidPayloadError } from "../../core/errors.ts";
 import { mayHoldLongInteger } from "../../core/numbers.ts";
-import { validateBody } from "../../core/reading.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import { type MessageDefinition, validate } from "../api/message.ts";
+import { validateFittingIntegers } from "../delivery/fit_integers.ts";
+import { readForHandler } from "../delivery/long_integers.ts";
 
 /** Data nested more deeply, which includes any cycle, is assumed not to survive JSON. */
 const MAX_DEPTH = 64;
@@ -32,7 +33,7 @@ function isPlainJson(value: unknown, depth: number): boolean {
 
 /**
  * Validates an encoded message's data as a worker will read it. The handler's `bigint` option,
- * which decides how integers beyond 2^53 are read, is unknown, so either value is accepted.
+ * which decides how integers beyond 2^53 are read, is unknown, so any value of it is accepted.
  *
  * @throws {InvalidPayloadError} with the first violation.
  */
@@ -40,12 +41,15 @@ export async function validateJsonForm(
   definition: MessageDefinition<unknown, unknown>,
   body: Uint8Array,
 ): Promise<void> {
-  const validateAsRead = async (bigint: boolean): Promise<unknown> =>
-    await validate(definition, validateBody(body, { bigint }).data);
+  const validateAsRead = (bigint: boolean): Promise<unknown> =>
+    validate(definition, readForHandler(body, bigint).data);
   try {
-    await validateAsRead(true).catch((error) =>
-      mayHoldLongInteger(body) ? validateAsRead(false) : Promise.reject(error)
-    );
+    if (!mayHoldLongInteger(body)) await validateAsRead(false);
+    else {
+      await validateFittingIntegers(definition, readForHandler(body, undefined).data)
+        .catch(() => validateAsRead(true))
+        .catch(() => validateAsRead(false));
+    }
   } catch (error) {
     if (!(error instanceof InvalidPayloadError)) throw error;
     const hint = hintForSchemaLibrary(definition.schema["~standard"].vendor);
@@ -60,8 +64,7 @@ export async function validateJsonForm(
 
 function hintForSchemaLibrary(vendor: string): string {
   if (vendor === "zod") {
-    return "; write z.coerce.date() for a date. For a bigint, write z.coerce.bigint() and give " +
-      "the handler the option 'bigint: true', or it gets rounded values";
+    return "; write z.coerce.date() for a date, and z.coerce.bigint() for a bigint";
   }
   const example = vendor === "valibot" ? ", as with v.pipe(v.string(), v.toDate())" : "";
   return `; publish a string, and let the schema convert it${example}`;

@@ -341,13 +341,9 @@ export class Reporter {
     });
   }
 
-  /** Emits the warnings found while decoding and routing a message, some only once per URN. */
+  /** Emits the warnings found while decoding and routing a message. */
   emitExaminationWarnings(active: ActiveDelivery, warnings: readonly ExaminationWarning[]): void {
-    for (const { code, message, once } of warnings) {
-      if (!once || this.#markWarnedIfNew(`${code} ${active.message.urn}`)) {
-        this.warn(code, message, active);
-      }
-    }
+    for (const { code, message } of warnings) this.warn(code, message, active);
   }
 
   /** Warns once per queue for each code, or for each `exception` if one is given. */

@@ -108,15 +108,9 @@ test("make() refuses an error with added fields, or a typed array, at the first 
   for (const value of [error, new Uint8Array([1, 2]), new Float64Array(1)]) {
     assert.throws(() => EnvelopeCodec.make(URN, { value }), {
       code: "invalid_data",
-      message: /^Cannot encode \/data\/value: JSON cannot represent an? \w+$/,
+      message: /^Cannot encode \/data\/value: JSON cannot represent an? \w+; (send|copy) /,
     }, `expected invalid_data at /data/value for the ${value.constructor.name}`);
   }
-});
-
-test("an error with added fields is written as those fields below the first level of data", () => {
-  const error = Object.assign(new Error("lost"), { code: "ENOENT" });
-  const text = EnvelopeCodec.encode(EnvelopeCodec.make(URN, { result: { error } }));
-  assert.deepEqual(JSON.parse(text).data, { result: { error: { code: "ENOENT" } } });
 });
 
 test("custom classes, objects with toJSON and empty objects are written as JSON.stringify does", () => {

@@ -237,11 +237,11 @@ test("a handler added to a running worker handles later deliveries", async () =>
   });
 });
 
-test("rounded integers cause one warning per URN", async () => {
+test("with bigint: false, integers beyond 2^53 are rounded without a warning", async () => {
   await withClient({}, async ({ bq, seen, clock }) => {
     const received: unknown[] = [];
     for (const urn of ["urn:babel:a", "urn:babel:b"]) {
-      bq.handle(urn, ({ n }) => void received.push(n));
+      bq.handle(urn, ({ n }) => void received.push(n), { bigint: false });
       for (let n = 0; n < 3; n++) {
         await inject(bq, "shop", envelope({ job: `"${urn}"`, data: '{"n":9007199254740993}' }));
       }
@@ -249,11 +249,7 @@ test("rounded integers cause one warning per URN", async () => {
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     // In all six messages, 2^53 + 1 is rounded to 2^53.
     assert.deepEqual(received, Array(6).fill(9007199254740992));
-    const warnings = seen.of("warning");
-    assert.deepEqual(warnings.map(({ code, subject }) => ({ code, urn: subject?.urn })), [
-      { code: "inexactIntegers", urn: "urn:babel:a" },
-      { code: "inexactIntegers", urn: "urn:babel:b" },
-    ]);
+    assert.deepEqual(seen.of("warning"), []);
   });
 });
 

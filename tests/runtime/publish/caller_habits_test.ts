@@ -13,7 +13,6 @@ import { Jobs } from "@bq/core/jobs";
 import { InMemoryOutboxStore, Outbox } from "@bq/core/outbox";
 import { drain } from "@bq/core/testing";
 import assert from "node:assert/strict";
-import { Buffer } from "node:buffer";
 import {
   advanceUntilSettled,
   type ClientFixture,
@@ -90,13 +89,6 @@ test("an outbox writes no row after a timeout or an abort", () =>
   }));
 
 const PUBLISH_WARNINGS = [
-  { what: "a Buffer in the data", data: { pdf: Buffer.from("a") }, codes: ["notPortable"] },
-  { what: "a Buffer as the data", data: Buffer.from("a"), codes: ["notPortable"] },
-  {
-    what: "nested bytes",
-    data: { url: new URL("a:b"), all: [new Uint8Array(1)] },
-    codes: ["notPortable"],
-  },
   {
     what: "data that only resembles bytes",
     data: { type: "Buffer", data: [1], stars: { 0: 1 } },

@@ -1,0 +1,44 @@
+/**
+ * Decides how a handler receives _long integers_, those beyond 2^53.
+ *
+ * By default they arrive as `bigint`. JavaScript can also send them as numbers, so in its messages a
+ * long integer stays a number if that number _prints alike_: it is written with the same digits. A
+ * handler's option `bigint` overrides the default.
+ *
+ * @module
+ */
+
+import { SOURCE_LANG } from "../../core/contract.ts";
+import { validateBody, type Validation } from "../../core/reading.ts";
+
+/**
+ * Reads a body for a handler.
+ *
+ * @param bigint The handler's option.
+ * @param rounded The body as `validateBody` reads it, if the caller already has that.
+ */
+export function readForHandler(
+  bytes: Uint8Array,
+  bigint: boolean | undefined,
+  rounded: Validation = validateBody(bytes),
+): Validation {
+  if (bigint === false || !rounded.inexactIntegers) return rounded;
+  const exact = validateBody(bytes, { bigint: true });
+  if (bigint === undefined && exact.meta["lang"] === SOURCE_LANG) restoreNumbers(exact.data);
+  return exact;
+}
+
+/** Replaces, in place, each `bigint` of parsed JSON with a number if that prints alike. */
+function restoreNumbers(parent: object | null): void {
+  for (const [key, value] of Object.entries(parent ?? {})) {
+    if (typeof value === "object") restoreNumbers(value);
+    else if (typeof value === "bigint" && printsAlike(value)) {
+      (parent as Record<string, unknown>)[key] = Number(value);
+    }
+  }
+}
+
+/** Returns true if the nearest number is written with the same digits as `integer`. */
+export function printsAlike(integer: bigint): boolean {
+  return String(Number(integer)) === String(integer);
+}

@@ -1,0 +1,172 @@
+/**
+ * Tests how handlers and their schemas receive integers beyond 2^53
+ * (`runtime/delivery/long_integers.ts` and `fit_integers.ts`).
+ *
+ * @module
+ * @level unit
+ * @portable short
+ */
+
+import assert from "node:assert/strict";
+import { BabelQueue, defineMessage, type HandleOptions, memory, NonRetriableError } from "@bq/core";
+import { standardSchema } from "@bq/core/schema";
+import * as v from "valibot";
+import { z } from "zod";
+import { test } from "../../fixtures/harness.ts";
+
+const URN = "urn:babel:accounts:close";
+/** A number prints other digits for this integer. */
+const LOSSY = 1_234_567_890_123_456_789n;
+/** A number prints the same digits for this integer, but its value is `NEAREST_DOUBLE`. */
+const ALIKE = 1_234_567_890_123_456_800n;
+const NEAREST_DOUBLE = 1_234_567_890_123_456_768n;
+
+function bodyFrom(lang: string, data: string): Uint8Array {
+  const meta = `{"id":"a","queue":"default","lang":"${lang}","schema_version":1,"created_at":1}`;
+  return new TextEncoder().encode(
+    `{"job":"${URN}","trace_id":"b","data":${data},"meta":${meta},"attempts":0}`,
+  );
+}
+
+interface Arrival {
+  /** The sender's `meta.lang`. */
+  readonly lang: string;
+  /** The payload as JSON text. */
+  readonly data: string;
+  readonly schema?: Parameters<typeof defineMessage>[1];
+  readonly options?: HandleOptions;
+}
+
+/** Delivers one message, and returns the handler's data or throws the delivery's error. */
+async function deliver({ lang, data, schema, options }: Arrival): Promise<unknown> {
+  await using bq = new BabelQueue(memory(), { maxAttempts: 1, onEvent() {} });
+  let received: unknown;
+  let failure: unknown;
+  bq.handle(schema ? defineMessage(URN, schema) : URN, (payload) => void (received = payload), {
+    ...options,
+    onFinalFailure: (error) => void (failure = error),
+  });
+  await bq.publishRaw("default", bodyFrom(lang, data));
+  await bq.consume({ waitMs: 0 });
+  if (failure) throw failure;
+  return received;
+}
+
+const IDS = `{"ids":[7,${LOSSY},${ALIKE},-${ALIKE}]}`;
+
+const UNTYPED = [
+  { lang: "go", options: {}, ids: [7, LOSSY, ALIKE, -ALIKE] },
+  { lang: "node", options: {}, ids: [7, LOSSY, Number(ALIKE), -Number(ALIKE)] },
+  { lang: "node", options: { bigint: true }, ids: [7, LOSSY, ALIKE, -ALIKE] },
+  { lang: "go", options: { bigint: false }, ids: [7, LOSSY, ALIKE, -ALIKE].map(Number) },
+];
+
+for (const { lang, options, ids } of UNTYPED) {
+  const types = ids.map((id) => typeof id).join(", ");
+  test(`from ${lang} and with ${JSON.stringify(options)}, integers arrive as ${types}`, async () => {
+    assert.deepEqual(await deliver({ lang, data: IDS, options }), { ids });
+  });
+}
+
+test("a key function, a batch and onFinalFailure get the exact id", async () => {
+  const seen: Record<string, unknown> = {};
+  await using bq = new BabelQueue(memory(), {
+    concurrency: { max: 1, perKey: 1, key: ({ data }) => String(seen.key = data.id) },
+    onEvent() {},
+  });
+  bq.handleBatch(URN, (items) => {
+    seen.batch = items[0]!.data.id;
+    throw new NonRetriableError("no such account");
+  }, { maxSize: 1, onFinalFailure: (_, ctx) => void (seen.hook = ctx.data) });
+  await bq.publishRaw("default", bodyFrom("go", `{"id":${ALIKE}}`));
+  await bq.consume({ waitMs: 0 });
+  assert.deepEqual(seen, { key: ALIKE, batch: ALIKE, hook: { id: ALIKE } });
+});
+
+const FITTED = [
+  {
+    what: "zod fields of each type",
+    data: `{"a":${ALIKE},"b":${ALIKE},"c":${ALIKE}}`,
+    schema: z.object({ a: z.bigint(), b: z.coerce.bigint(), c: z.number() }),
+    expected: { a: ALIKE, b: ALIKE, c: Number(ALIKE) },
+  },
+  {
+    what: "valibot fields of each type",
+    data: `{"a":[${ALIKE}],"b":[${ALIKE}]}`,
+    schema: v.object({ a: v.array(v.bigint()), b: v.array(v.number()) }),
+    expected: { a: [ALIKE], b: [Number(ALIKE)] },
+  },
+  {
+    what: "coerced ids that share their nearest double, moved into a Set",
+    data: `{"ids":[${ALIKE},${NEAREST_DOUBLE}]}`,
+    schema: z.object({ ids: z.array(z.coerce.bigint()) }).transform(({ ids }) => new Set(ids)),
+    expected: new Set([ALIKE, NEAREST_DOUBLE]),
+  },
+  {
+    what: "a JSON Schema whose constants were rounded",
+    data: '{"id":9007199254740995}',
+    schema: standardSchema(JSON.parse(
+      '{"type":"object","properties":{"id":' +
+        '{"type":"integer","enum":[9007199254740995],"minimum":9007199254740995}}}',
+    )),
+    expected: { id: 9007199254740995n },
+  },
+];
+
+const REFUSED = [
+  {
+    what: "a number that would lose digits",
+    data: `{"ids":[${ALIKE},${LOSSY}]}`,
+    schema: z.object({ ids: z.array(z.number()) }),
+    violation: /^ids\.1: .*'bigint: false'/,
+  },
+  {
+    what: "a missing field next to a long integer",
+    data: `{"total":${ALIKE}}`,
+    schema: z.object({ total: z.number(), name: z.string() }),
+    violation: /^name: /,
+  },
+  {
+    what: "a refinement of the object around a long integer",
+    data: `{"id":${ALIKE}}`,
+    schema: z.object({ id: z.bigint() }).refine(() => false, "closed already"),
+    violation: /^<root>: closed already$/,
+  },
+];
+
+for (const lang of ["go", "node"]) {
+  for (const { what, data, schema, expected } of FITTED) {
+    test(`from ${lang}, long integers keep their digits with ${what}`, async () => {
+      assert.deepEqual(await deliver({ lang, data, schema }), expected);
+    });
+  }
+  for (const { what, data, schema, violation } of REFUSED) {
+    test(`from ${lang}, the error names the real violation for ${what}`, async () => {
+      await assert.rejects(deliver({ lang, data, schema }), { code: "invalid_payload", violation });
+    });
+  }
+}
+
+test("a schema that converts a number to a bigint never changes another language's id", async () => {
+  const schema = z.object({ id: z.number().transform((id) => BigInt(id)) });
+  const data = `{"id":${ALIKE}}`;
+  await assert.rejects(deliver({ lang: "go", data, schema }), { violation: /'bigint: false'/ });
+  assert.deepEqual(await deliver({ lang: "node", data, schema }), { id: NEAREST_DOUBLE });
+});
+
+test("with bigint: true, a schema that wants a number does not get one", async () => {
+  const schema = z.object({ id: z.number() });
+  await assert.rejects(
+    deliver({ lang: "node", data: `{"id":${ALIKE}}`, schema, options: { bigint: true } }),
+    { violation: /^id: .*expected number/ },
+  );
+});
+
+test("a typed publish of a bigint and a long number arrives with both types", async () => {
+  const Transfer = defineMessage(URN, z.object({ id: z.bigint(), wei: z.number() }));
+  await using bq = new BabelQueue(memory());
+  const received: unknown[] = [];
+  await bq.publish(Transfer, { id: ALIKE, wei: 2 ** 60 });
+  await bq.handle(Transfer, (data) => void received.push(data)).consume({ waitMs: 0 });
+  assert.deepEqual(received, [{ id: ALIKE, wei: 2 ** 60 }]);
+});

@@ -39,7 +39,7 @@ interface Arrival {
 
 /** Delivers one message, and returns the handler's data or throws the delivery's error. */
 async function deliver({ lang, data, schema, options }: Arrival): Promise<unknown> {
-  await using bq = new BabelQueue(memory(), { maxAttempts: 1, onEvent() {} });
+  const bq = new BabelQueue(memory(), { maxAttempts: 1, onEvent() {} });
   let received: unknown;
   let failure: unknown;
   bq.handle(schema ? defineMessage(URN, schema) : URN, (payload) => void (received = payload), {
@@ -48,6 +48,7 @@ async function deliver({ lang, data, schema, options }: Arrival): Promise<unknow
   });
   await bq.publishRaw("default", bodyFrom(lang, data));
   await bq.consume({ waitMs: 0 });
+  await bq.close();
   if (failure) throw failure;
   return received;
 }
@@ -70,7 +71,7 @@ for (const { lang, options, ids } of UNTYPED) {
 
 test("a key function, a batch and onFinalFailure get the exact id", async () => {
   const seen: Record<string, unknown> = {};
-  await using bq = new BabelQueue(memory(), {
+  const bq = new BabelQueue(memory(), {
     concurrency: { max: 1, perKey: 1, key: ({ data }) => String(seen.key = data.id) },
     onEvent() {},
   });
@@ -81,6 +82,7 @@ test("a key function, a batch and onFinalFailure get the exact id", async () => 
   await bq.publishRaw("default", bodyFrom("go", `{"id":${ALIKE}}`));
   await bq.consume({ waitMs: 0 });
   assert.deepEqual(seen, { key: ALIKE, batch: ALIKE, hook: { id: ALIKE } });
+  await bq.close();
 });
 
 const FITTED = [
@@ -164,9 +166,10 @@ test("with bigint: true, a schema that wants a number does not get one", async (
 
 test("a typed publish of a bigint and a long number arrives with both types", async () => {
   const Transfer = defineMessage(URN, z.object({ id: z.bigint(), wei: z.number() }));
-  await using bq = new BabelQueue(memory());
+  const bq = new BabelQueue(memory());
   const received: unknown[] = [];
   await bq.publish(Transfer, { id: ALIKE, wei: 2 ** 60 });
   await bq.handle(Transfer, (data) => void received.push(data)).consume({ waitMs: 0 });
   assert.deepEqual(received, [{ id: ALIKE, wei: 2 ** 60 }]);
+  await bq.close();
 });

@@ -58,7 +58,7 @@ const DAMAGED_VALUES = [
 
 for (const { what, value, reason } of DAMAGED_VALUES) {
   test(`publish() and make() refuse ${what} at any depth, and name its path`, async () => {
-    await using bq = new BabelQueue(memory());
+    const bq = new BabelQueue(memory());
     const positions = [
       { data: value, path: "/data" },
       { data: { list: [{ value }] }, path: "/data/list/0/value" },
@@ -71,6 +71,7 @@ for (const { what, value, reason } of DAMAGED_VALUES) {
       await assert.rejects(bq.publish(URN, data), { code: "invalid_data", message });
     }
     assert.equal((await bq.size()).ready, 0);
+    await bq.close();
   });
 }
 
@@ -88,39 +89,43 @@ test("values that write their own JSON, and instances without state, arrive as t
     rule: { then: "remind" },
     row: new Row(null),
   };
-  await using bq = new BabelQueue(memory());
+  const bq = new BabelQueue(memory());
   const received: unknown[] = [];
   await bq.publish(URN, data);
   await bq.handle(URN, (payload) => void received.push(payload)).consume({ waitMs: 0 });
   assert.deepEqual(received, [JSON.parse(JSON.stringify(data))]);
+  await bq.close();
 });
 
 const TOO_MANY_VALUES = { samples: new Array(2_000_000).fill(0) };
 
 test("a body above the default limits is refused, and nothing of its call is sent", async () => {
-  await using bq = new BabelQueue(memory());
+  const bq = new BabelQueue(memory());
   const refusal = { code: "invalid_data", message: /limits\.maxValues; send less data/ };
   await assert.rejects(bq.publish(URN, TOO_MANY_VALUES), refusal);
   await assert.rejects(publishOnce(memory(), URN, TOO_MANY_VALUES), refusal);
   const items = [{ message: URN, data: {} }, { message: URN, data: TOO_MANY_VALUES }];
   await assert.rejects(bq.publishMany(items), { message: /maxValues.*\(items\[1\]\)$/ });
   assert.equal((await bq.size()).ready, 0);
+  await bq.close();
 });
 
 test("a publish obeys raised limits, but not lowered ones", async () => {
-  await using bq = new BabelQueue(memory(), { limits: { maxBytes: 100, maxValues: 3_000_000 } });
+  const bq = new BabelQueue(memory(), { limits: { maxBytes: 100, maxValues: 3_000_000 } });
   await bq.publish(URN, TOO_MANY_VALUES);
   assert.equal((await bq.size()).ready, 1);
+  await bq.close();
 });
 
 test("the limits apply to the body as the plugins leave it", async () => {
-  await using bq = new BabelQueue(memory());
+  const bq = new BabelQueue(memory());
   bq.use({
     name: "resize",
     publish: (ctx, next) => next({ data: ctx.queue === "grown" ? TOO_MANY_VALUES : {} }),
   });
   await bq.publish(URN, TOO_MANY_VALUES, { queue: "shrunk" });
   await assert.rejects(bq.publish(URN, {}, { queue: "grown" }), { code: "invalid_data" });
+  await bq.close();
 });
 
 const TEXTLESS_HEADERS = [
@@ -133,12 +138,13 @@ const TEXTLESS_HEADERS = [
 
 for (const { what, value } of TEXTLESS_HEADERS) {
   test(`a header that is ${what} is refused, also from a plugin`, async () => {
-    await using bq = new BabelQueue(memory());
+    const bq = new BabelQueue(memory());
     const headers = { tenant: value as string };
     const refusal = { code: "invalid_option", message: /'headers\.tenant'.*must be a string/ };
     await assert.rejects(bq.publish(URN, {}, { headers }), refusal);
     bq.use({ name: "tenant", publish: (_, next) => next({ headers }) });
     await assert.rejects(bq.publish(URN, {}), refusal);
+    await bq.close();
   });
 }
 
@@ -152,7 +158,7 @@ function withOneHeader(): Transport {
 }
 
 test("a transport's checkHeaders() refuses a new message on every route", async () => {
-  await using bq = new BabelQueue(withOneHeader(), { companion: true });
+  const bq = new BabelQueue(withOneHeader(), { companion: true });
   const headers = { tenant: "acme", region: "eu" };
   const refusal = { code: "unsupported", message: /too many headers/ };
   await assert.rejects(bq.publish(URN, {}, { headers }), refusal);
@@ -165,4 +171,5 @@ test("a transport's checkHeaders() refuses a new message on every route", async 
   await bq.publish(URN, {}, { headers });
   const { ready, delayed } = await bq.size();
   assert.deepEqual({ ready, delayed }, { ready: 1, delayed: 0 });
+  await bq.close();
 });

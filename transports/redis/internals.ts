@@ -79,11 +79,12 @@ export function missesFailovers({ options }: ClientInternals): boolean {
 }
 
 /**
- * Clears the arguments of the command that ioredis attaches to an error. After a rejected login
- * they include the password, which would otherwise show up in logs.
+ * Clears the arguments of the command that ioredis attaches to an error, which would otherwise show
+ * up in logs. They may include a password, or the bodies of all messages in a batch.
  */
-export function hideCommand(error: Error & { readonly command?: { args?: unknown } }): void {
-  if (error.command?.args !== undefined) error.command.args = [];
+export function hideCommand(error: unknown): void {
+  const command = (error as { readonly command?: { args?: unknown } } | undefined)?.command;
+  if (command?.args !== undefined) command.args = [];
 }
 
 /**

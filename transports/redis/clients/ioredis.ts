@@ -113,7 +113,10 @@ export class Ioredis implements RedisClient {
 
   call(args: readonly RedisArgument[]): Promise<RedisReply> {
     const [command, ...commandArgs] = args;
-    return this.#call(command as string, commandArgs.map(toBufferArgument)) as Promise<RedisReply>;
+    const reply = this.#call(command as string, commandArgs.map(toBufferArgument));
+    // This handler is the first, so it runs before any caller sees the error.
+    reply.catch(hideCommand);
+    return reply as Promise<RedisReply>;
   }
 
   async connect(): Promise<void> {

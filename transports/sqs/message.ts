@@ -41,6 +41,8 @@ export interface SqsOutgoing {
 
 /** SQS allows this many attributes on a message. Contract: S9. */
 export const MAX_ATTRIBUTES = 10;
+/** The attributes that are left after the six contract attributes. */
+const MAX_HEADERS = 4;
 const SCHEMA_VERSION_ATTRIBUTE = "bq-schema-version";
 /** The system attribute that names the source queue of a message that a RedrivePolicy moved. */
 export const SOURCE_ARN = "DeadLetterQueueSourceArn";
@@ -117,8 +119,8 @@ export interface BuiltAttributes {
 
 /**
  * Builds a message's attributes: first the contract attributes, then the user's headers in sorted
- * order, up to ten in all. A verbatim message keeps the attributes that it was received with.
- * Contract: S1, S9, G25.
+ * order, with the trace headers last, up to ten in all. A verbatim message keeps the attributes that
+ * it was received with. Contract: S1, S9, G25.
  *
  * @param sourceMessage The received SQS message of `outgoing.from`, if any.
  */
@@ -159,16 +161,57 @@ export function buildAttributes(
     }
   }
   const droppedHeaders: string[] = [];
-  // The header that marks a replay sorts first, so that the limit of ten drops it last. Without it,
-  // a replayed message would repeat its side effects.
-  const sortKey = (name: string): string => name === HEADER_REPLAY_BYPASS ? "" : name;
-  for (const name of [...userAttributes.keys()].sort((a, b) => sortKey(a) < sortKey(b) ? -1 : 1)) {
+  for (const name of [...userAttributes.keys()].sort(compareHeaderNames)) {
     const attribute = userAttributes.get(name)!;
     const hasRoom = Object.keys(attributes).length < MAX_ATTRIBUTES;
     if (hasRoom && isValidAttribute(name, attribute)) setAttribute(attributes, name, attribute);
     else droppedHeaders.push(name);
   }
   return { attributes, droppedHeaders };
+}
+
+/** Sorts headers so that the limit of ten attributes drops the least important first. */
+function compareHeaderNames(a: string, b: string): number {
+  return rankOf(a) - rankOf(b) || (a < b ? -1 : 1);
+}
+
+function rankOf(name: string): number {
+  // Without its marker, a replayed message would repeat its side effects.
+  if (name === HEADER_REPLAY_BYPASS) return 0;
+  return isTraceHeader(name) ? 2 : 1;
+}
+
+function isTraceHeader(name: string): boolean {
+  return name === "traceparent" || name === "tracestate";
+}
+
+/**
+ * Throws `unsupported` if SQS cannot carry the headers of a new message. The trace headers do not
+ * count, because enabling tracing must not make a publish fail.
+ */
+export function checkHeaders(queue: string, headers: HeaderCarrier): void {
+  const problem = findHeaderProblem(headers);
+  if (problem === undefined) return;
+  throw new BabelQueueError("unsupported", `Cannot publish to '${queue}': ${problem}`);
+}
+
+function findHeaderProblem(headers: HeaderCarrier): string | undefined {
+  const names = Object.keys(headers)
+    .filter((name) => !isTraceHeader(name) && !RESERVED_NAMES.has(name));
+  for (const name of names) {
+    if (!isValidAttributeName(name)) {
+      return `SQS does not allow the header name '${name}'; use at most ` +
+        `${MAX_ATTRIBUTE_NAME_LENGTH} letters, digits, '_', '-' and single inner dots, and ` +
+        "do not begin with 'AWS.' or 'Amazon.'";
+    }
+    if (ILLEGAL_CHARACTER.test(headers[name]!)) {
+      return `the header '${name}' has a character that SQS refuses, such as a control ` +
+        "character; remove it, or encode the value";
+    }
+  }
+  if (names.length <= MAX_HEADERS) return undefined;
+  return `SQS has room for ${MAX_HEADERS} headers, but the message has ${names.length} ` +
+    `(${names.join(", ")}); move the others into 'data' or 'meta'`;
 }
 
 function addContractAttributes(projection: Projection, target: Record<string, Attribute>): void {
@@ -193,8 +236,12 @@ function setAttribute(target: Record<string, Attribute>, name: string, attribute
   target[name] = StringValue === undefined ? { DataType, BinaryValue } : { DataType, StringValue };
 }
 
+function isValidAttributeName(name: string): boolean {
+  return name.length <= MAX_ATTRIBUTE_NAME_LENGTH && VALID_ATTRIBUTE_NAME.test(name);
+}
+
 function isValidAttribute(name: string, { StringValue, BinaryValue }: Attribute): boolean {
-  if (name.length > MAX_ATTRIBUTE_NAME_LENGTH || !VALID_ATTRIBUTE_NAME.test(name)) return false;
+  if (!isValidAttributeName(name)) return false;
   if (StringValue === undefined) return BinaryValue !== undefined && BinaryValue.length > 0;
   return StringValue !== "" && !ILLEGAL_CHARACTER.test(StringValue);
 }

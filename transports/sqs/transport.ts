@@ -34,7 +34,7 @@ import { diagnose } from "./admin/diagnose.ts";
 import { connectionError } from "./errors.ts";
 import { DeadLetters } from "./publishing/dead_letters.ts";
 import { isFifo } from "./publishing/fifo.ts";
-import { SOURCE_QUEUE_ATTRIBUTE } from "./message.ts";
+import { checkHeaders, SOURCE_QUEUE_ATTRIBUTE } from "./message.ts";
 import { type ResolvedOptions, resolveOptions, type SqsOptions } from "./options.ts";
 import { companionSupport, sqsCapabilities, sqsPolicy } from "./policy.ts";
 import { Publisher } from "./publisher.ts";
@@ -142,6 +142,7 @@ export function sqs(
     capabilities: sqsCapabilities(resolved),
     policy: sqsPolicy(),
     forCompanion: companionSupport(resolved),
+    checkHeaders,
     open: (context, openOptions) => openTransport(resolved, context, openOptions),
     publish({ publisher, deadLetters, nativeMessages }, queue, messages, signal) {
       // A republished message inherits attributes from the SQS message of its delivery (`from`).

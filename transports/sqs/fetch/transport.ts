@@ -6,6 +6,7 @@
 
 import { publishOnlyTransport, type Transport, urlAndOptions } from "@bq/core/transport";
 import { RequestSender } from "../connection.ts";
+import { checkHeaders } from "../message.ts";
 import { companionSupport, sqsCapabilities, sqsPolicy } from "../policy.ts";
 import { Publisher } from "../publisher.ts";
 import { createFetchClient } from "./client.ts";
@@ -47,6 +48,7 @@ export function sqsFetch(
     capabilities,
     policy: sqsPolicy(),
     forCompanion: companionSupport(resolved),
+    checkHeaders,
   };
   return publishOnlyTransport(transportInfo, (context, closeSignal) => {
     const client = createFetchClient({ ...resolved, clock: context.clock });

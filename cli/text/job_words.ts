@@ -6,6 +6,7 @@
  */
 
 import type { FoundJob, JobDetails } from "@bq/core/operations";
+import { jsonText } from "./printable.ts";
 import { shellWord } from "./shell.ts";
 import { counted, number } from "./words.ts";
 
@@ -86,9 +87,9 @@ export function jobProgress(job: JobDetails): string | undefined {
 
 /** Formats the last progress that any attempt reported; undefined if none did. */
 export function progressOf({ progress, lastProgress }: JobDetails): string | undefined {
-  if (progress !== undefined) return JSON.stringify(progress);
+  if (progress !== undefined) return jsonText(progress);
   if (lastProgress === undefined) return undefined;
-  return `${JSON.stringify(lastProgress)} (in an earlier attempt)`;
+  return `${jsonText(lastProgress)} (in an earlier attempt)`;
 }
 
 /** Describes what cancelling the job would do. */

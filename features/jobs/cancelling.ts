@@ -64,7 +64,7 @@ export async function dropIfStillTimer(
 /** What is known about a dropped message: its `created_at`, and in `run`, its handler's outcome. */
 export interface DroppedMessage {
   readonly createdAtMs?: number | null | undefined;
-  readonly run?: Pick<JobRecord, "attempt" | "result"> | undefined;
+  readonly run?: Pick<JobRecord, "attempt" | "result" | "resultError"> | undefined;
 }
 
 /**

@@ -61,6 +61,7 @@ function withoutHandlerData(
 ): JobRecord {
   const {
     result: _result,
+    resultError: _resultError,
     progress: _progress,
     lastProgress: _lastProgress,
     error: _error,

@@ -19,11 +19,14 @@ import { versionOf } from "../companion/timers/versions.ts";
 import { precedesCancel } from "./cancelling.ts";
 import {
   expiryOf,
+  type HandlerOutput,
+  hasOutput,
   type JobRecord,
   type Retention,
   toErrorFields,
   UNFINISHED_RETENTION_MS,
 } from "./record_format.ts";
+import { stringifyStored } from "./record_json.ts";
 import type { Edit, Records, VersionedRecord } from "./record_store.ts";
 import { belongsToOtherStart } from "./starts.ts";
 
@@ -37,7 +40,7 @@ const HEARTBEAT_INTERVAL_MS = 30_000;
 const MIN_RETENTION_WHEN_DUE_MS = UNFINISHED_RETENTION_MS / 2;
 
 /** The fields of a record that a run sets. */
-export interface RunChange extends Pick<JobRecord, "state" | "result"> {
+export interface RunChange extends Pick<JobRecord, "state">, HandlerOutput {
   /** What a failed attempt threw. It is wrapped because the thrown value can be undefined. */
   readonly failure?: { readonly error: unknown };
   /** The time until the job's next run, which the record must outlast. */
@@ -52,8 +55,8 @@ export class JobRun {
   hasStarted = false;
   /** True once the handler has reported new progress after its signal aborted. */
   hasLateProgress = false;
-  /** Set when the handler has returned. It is `{}` if there is no result to store. */
-  handlerOutput: Pick<JobRecord, "result"> | undefined;
+  /** Set when the handler has returned. It is `{}` if the handler returned nothing. */
+  handlerOutput: HandlerOutput | undefined;
   readonly #records: Records;
   readonly #ctx: MessageContext;
   readonly #retention: Retention;
@@ -92,7 +95,7 @@ export class JobRun {
   get isResultMissing(): boolean {
     const { record } = this.storedJob;
     return record?.state === "done" && record.result === undefined &&
-      this.handlerOutput?.result !== undefined;
+      hasOutput(this.handlerOutput);
   }
 
   /** The stored progress from which the handler may resume, if any. */
@@ -138,7 +141,7 @@ export class JobRun {
 
   /** Buffers a progress value until the next write. */
   progress(value: unknown): void {
-    const json = JSON.stringify(value);
+    const json = stringifyStored(value);
     // A stuck loop may keep reporting the same value, so only a new value counts as activity.
     if (json !== this.#progress?.text) {
       const workerRun = this.#ctx["~run"];
@@ -280,8 +283,8 @@ export class JobRun {
     const { state } = keptFields;
     // A duplicate of the message may have been skipped as already processed, and stored `done`
     // first, without a result. Add this run's result.
-    if (state === "done" && keptFields.result === undefined && change.result !== undefined) {
-      return { ...record!, result: change.result };
+    if (state === "done" && keptFields.result === undefined && hasOutput(change)) {
+      return { ...record!, result: change.result, resultError: change.resultError };
     }
     // A success overrides `failed`: a duplicate may have failed or been dropped during this run.
     const mayLeaveFailed = this.#isRevivingFailedJob ||

@@ -34,11 +34,14 @@ import type { Groups } from "./groups.ts";
 import { JobRun, type RunChange } from "./job_run.ts";
 import {
   expiryOf,
+  type HandlerOutput,
+  hasOutput,
   isFinal,
   type JobRecord,
   MAX_ID_LENGTH,
   type Retention,
   toStorable,
+  toStoredMessage,
 } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import { REDRIVE_WAIT_MS, waitForRedrivenParts } from "./redrive_wait.ts";
@@ -68,7 +71,7 @@ export class JobWorker {
   readonly #startReads: WeakMap<WaitingJobs, StartReads> = new WeakMap();
   #hasLastReadFailed = false;
   readonly #retryingContexts: Set<object> = new Set();
-  /** The URNs that have already caused a warning about a result that is not JSON. */
+  /** The URNs that have already caused a warning about a result that cannot be stored. */
   readonly #warnedUrns: Map<string, true> = new BoundedMap(1_000);
 
   constructor(records: Records, groups: Groups, retention: Retention) {
@@ -109,7 +112,7 @@ export class JobWorker {
       if (isMarkLastStep) {
         freeSlot();
         await this.#writeWithRetries(ctx, () => run.write({ ...run.handlerOutput, state: "done" }));
-      } else if (run.handlerOutput?.result === undefined) {
+      } else if (!hasOutput(run.handlerOutput)) {
         // With no result to write, only a read can reveal a cancel. Skip it if the store is down.
         if (!this.#records.link.calls.isDown) await ctx.untimed(run.checkForCancel());
       } else if (!await tryStoreResult(ctx, run)) postponedMark ??= Promise.withResolvers();
@@ -251,9 +254,8 @@ export class JobWorker {
   ): Promise<void> {
     const run = this.#jobRuns.get(ctx["~run"]);
     if (run) run.hasStarted = true;
-    const result = this.#toStorableResult(await handler(data, this.#toJobContext(ctx, run)), ctx);
-    // A handler that was skipped because of its mark returns nothing. Keep the stored result then.
-    if (run) run.handlerOutput = result === undefined ? {} : { result };
+    const output = this.#toOutput(await handler(data, this.#toJobContext(ctx, run)), ctx);
+    if (run) run.handlerOutput = output;
     if (run?.hasLateProgress && !run.isCancelled) warnOfLateProgress(ctx);
     if (ctx["~run"].reason) throw ctx["~run"].reason;
     // If `withTransaction` has committed the mark, store the result now: middleware may still fail.
@@ -261,20 +263,25 @@ export class JobWorker {
   }
 
   /**
-   * Returns the result to store. A one-expression handler may return a value that is not JSON, such
-   * as a `Response`. Its work has still succeeded, so that only warns. An oversized result throws.
+   * Returns what to store for a handler's return value. A one-expression handler may return a value
+   * that cannot be stored, such as a `Response`. Its work has still succeeded, so the job is done,
+   * and its record gets the reason instead. An oversized result throws.
    */
-  #toStorableResult(value: unknown, ctx: MessageContext): unknown {
+  #toOutput(value: unknown, ctx: MessageContext): HandlerOutput {
+    // A handler that was skipped because of its mark returns nothing. Keep the stored result then.
+    if (value === undefined) return {};
     try {
-      return toStorable(value, "result");
+      return { result: toStorable(value, "result", ctx), resultError: undefined };
     } catch (error) {
       if (codeOf(error) === "non_retriable") throw error;
-      if (this.#warnedUrns.has(ctx.urn)) return undefined;
-      this.#warnedUrns.set(ctx.urn, true);
-      const message = `${messageOf(error)}; '${ctx.urn}' jobs that return such a value ` +
-        "complete without a result";
-      ctx.emit({ level: "warn", type: "warning", code: "resultIgnored", message });
-      return undefined;
+      const resultError = describeRefusal(error, ctx);
+      if (!this.#warnedUrns.has(ctx.urn)) {
+        this.#warnedUrns.set(ctx.urn, true);
+        const message = `${resultError}; '${ctx.urn}' jobs that return such a value are done, ` +
+          "but jobs.result() rejects";
+        ctx.emit({ level: "warn", type: "warning", code: "resultIgnored", message });
+      }
+      return { result: undefined, resultError };
     }
   }
 
@@ -318,9 +325,9 @@ export class JobWorker {
       // Never throws: that would fail a healthy job, or crash the process if called in a callback.
       progress(value: unknown): Promise<void> {
         try {
-          run?.progress(toStorable(value, "progress"));
+          run?.progress(toStorable(value, "progress", ctx));
         } catch (error) {
-          const message = `${messageOf(error)} (job '${ctx.messageId}')`;
+          const message = `${describeRefusal(error, ctx)} (job '${ctx.messageId}')`;
           if (!hasWarned) {
             ctx.emit({ level: "warn", type: "warning", code: "progressIgnored", message });
           }
@@ -348,9 +355,14 @@ export class JobWorker {
  * the write fails.
  */
 async function tryStoreResult(ctx: MessageContext, run: JobRun): Promise<boolean> {
-  if (run.handlerOutput?.result === undefined) return true;
+  if (!hasOutput(run.handlerOutput)) return true;
   const writing = ctx.untimed(run.write({ ...run.handlerOutput, state: "running" }));
   return await writing.then(() => true, () => false);
+}
+
+/** Says why a value was not stored. The error may quote a key or a getter's error, so redact it. */
+function describeRefusal(error: unknown, ctx: MessageContext): string {
+  return toStoredMessage(ctx.redactError(error));
 }
 
 /** Warns of progress after an abort. It is stored anyway: it may be a checkpoint in `finally`. */

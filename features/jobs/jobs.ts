@@ -419,6 +419,7 @@ export class Jobs {
    * @param options If `signal` aborts, the call rejects with its reason. The job is not cancelled.
    * @returns The handler's return value.
    * @throws {BabelQueueError} `job_failed`, `job_cancelled`, and the errors of `watch`.
+   *   `invalid_data` if the job is done, but its result could not be stored.
    *
    * @example Wait for at most 30 seconds
    * ```ts
@@ -440,8 +441,12 @@ export class Jobs {
   result<Result = unknown>(id: string, options?: JobWatchOptions): Promise<Result>;
   async result<Result = unknown>(id: string, options: JobWatchOptions = {}): Promise<Result> {
     for await (const { state, result, error } of this.watch<Result>(id, options)) {
-      if (state === "done") return result as Result;
+      if (state === "done" && error === undefined) return result as Result;
       const errorPrefix = `Cannot get the result of job '${id}'`;
+      if (state === "done") {
+        const message = `${errorPrefix}: the job is done, but has no result. ${error!.message}`;
+        throw new BabelQueueError("invalid_data", message, { cause: error });
+      }
       if (state === "cancelled") {
         throw new BabelQueueError("job_cancelled", `${errorPrefix}: it was cancelled`);
       }

@@ -13,10 +13,13 @@
  */
 
 import { NonRetriableError } from "../../core/errors.ts";
+import { assertStorable } from "../../core/json.ts";
 import { truncateText } from "../../core/shorten.ts";
 import { messageOf, orUndefined, typeNameOf } from "../../core/thrown.ts";
+import type { MessageContext } from "../../runtime/api/context.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import { causeText } from "../companion/workers/error_text.ts";
+import { parseStored, stringifyStored, stringifyValue } from "./record_json.ts";
 import type { JobsOptions, JobState, JobStatus } from "./types.ts";
 
 /** Unfinished and cancelled records are kept this long past the due time, to outlast a backlog. */
@@ -63,6 +66,8 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly queue?: string;
   /** Missing in records stored by 0.7.0. */
   readonly urn?: string | undefined;
+  /** Why the handler's result was not stored. The status shows it as the `error` of a done job. */
+  readonly resultError?: string | undefined;
   /** The last progress of an earlier attempt. It is kept until new progress is reported. */
   readonly lastProgress?: unknown;
   /**
@@ -92,6 +97,14 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly parentId?: string | undefined;
 }
 
+/** What a handler's return leaves in the record. Neither field is set if it returned nothing. */
+export type HandlerOutput = Pick<JobRecord, "result" | "resultError">;
+
+/** Returns true if there is a result, or the reason why it was not stored. */
+export function hasOutput(output: HandlerOutput | undefined): boolean {
+  return output?.result !== undefined || output?.resultError !== undefined;
+}
+
 /** Returns the id of the timer that holds a record. `queue` is the queue that holds all records. */
 export function recordIdOf(queue: string, id: string): string {
   return `${queue} ${id}`;
@@ -119,24 +132,31 @@ export function expiryOf(
 
 export function encodeRecord(record: JobRecord): Uint8Array {
   const previous = isFinal(record.state) ? undefined : record.previous;
-  return new TextEncoder().encode(JSON.stringify({ v: 1, ...record, previous }));
+  return new TextEncoder().encode(stringifyStored({ v: 1, ...record, previous }));
 }
 
 /** Returns undefined unless the format version `v` is 1, so a bad record cannot block a message. */
 export function decodeRecord(data: Uint8Array): JobRecord | undefined {
-  const record = orUndefined(() => JSON.parse(new TextDecoder().decode(data)));
+  const record = orUndefined(() => parseStored(new TextDecoder().decode(data))) as
+    | (JobRecord & { readonly v?: unknown })
+    | null
+    | undefined;
   return record?.v === 1 ? record : undefined;
 }
 
 /** Converts a record to the public status. */
 export function statusOf(id: string, record: JobRecord): JobStatus {
-  const { state, attempt, progress, result, error, group, updatedAtMs } = record;
+  const { state, attempt, progress, result, resultError, group, updatedAtMs } = record;
+  const showsResult = state === "done" || state === "cancelled";
+  const error = showsResult && result === undefined && resultError !== undefined
+    ? { name: "BabelQueueError", message: resultError }
+    : record.error;
   return {
     id,
     state,
     attempt,
     ...(progress !== undefined && { progress }),
-    ...(result !== undefined && (state === "done" || state === "cancelled") && { result }),
+    ...(result !== undefined && showsResult && { result }),
     ...(error && { error }),
     ...(group && { parts: toPartCounts(group) }),
     updatedAtMs,
@@ -153,7 +173,7 @@ export function toErrorFields(
   updatedAtMs: number,
   { storesCauses }: Pick<CompanionHost, "storesCauses">,
 ): Pick<JobRecord, "error" | "cause"> {
-  const message = truncateText(messageOf(thrown), MAX_ERROR_MESSAGE_LENGTH).toWellFormed();
+  const message = toStoredMessage(thrown);
   const causes = storesCauses && causeText(thrown);
   return {
     error: { name: typeNameOf(thrown), message },
@@ -161,35 +181,44 @@ export function toErrorFields(
   };
 }
 
+/** Returns an error's message, shortened so that it fits into a record. */
+export function toStoredMessage(thrown: unknown): string {
+  return truncateText(messageOf(thrown), MAX_ERROR_MESSAGE_LENGTH).toWellFormed();
+}
+
 /**
  * Validates a handler's result or progress, and returns the copy that readers will see.
  *
- * @throws {TypeError} if the value is not JSON.
+ * @param ctx Knows the values that were decrypted for the handler. A record is not encrypted, so it
+ *   must not contain them.
+ * @throws {TypeError} if JSON would lose a part of the value, or if it contains a decrypted value.
  * @throws {NonRetriableError} if it is too large, because another attempt would fail the same way.
  */
-export function toStorable(value: unknown, field: keyof typeof MAX_BYTES_BY_FIELD): unknown {
+export function toStorable(
+  value: unknown,
+  field: keyof typeof MAX_BYTES_BY_FIELD,
+  ctx: Pick<MessageContext, "~holdsDecryptedText">,
+): unknown {
   if (value === undefined) return undefined;
-  let json: string;
+  const refusal = (reason: string, options?: ErrorOptions): TypeError =>
+    new TypeError(`Cannot store the ${field} of a job: ${reason}`, options);
+  let json: string | undefined;
   try {
-    json = JSON.stringify(value, rejectLossyValue);
+    assertStorable(value, `/${field}`);
+    json = stringifyValue(value);
   } catch (cause) {
-    throw new TypeError(`Cannot store the ${field} of a job: ${messageOf(cause)}`, { cause });
+    throw refusal(messageOf(cause).replace(/^Cannot encode (\S+): /, "at $1, "), { cause });
   }
+  if (json === undefined) throw refusal(`JSON cannot represent this ${typeof value}`);
   const maxBytes = MAX_BYTES_BY_FIELD[field];
   // A UTF-16 code unit takes at most three bytes in UTF-8, so short text needs no measuring.
   const measuredBytes = 3 * json.length > maxBytes ? new TextEncoder().encode(json).length : 0;
-  if (measuredBytes <= maxBytes) return JSON.parse(json);
-  throw new NonRetriableError(
-    `Cannot store the ${field} of a job: it has ${measuredBytes} bytes, limit ${maxBytes}; store it elsewhere, and give a reference`,
-  );
-}
-
-/** A replacer that throws where `JSON.stringify` would silently lose data, as in a Map or NaN. */
-function rejectLossyValue(_: string, value: unknown): unknown {
-  const typeTag = Object.prototype.toString.call(value).slice(8, -1);
-  if (typeTag === "Number" && !Number.isFinite(value)) {
-    throw new TypeError(`${value} is not a JSON value`);
+  if (measuredBytes > maxBytes) {
+    throw new NonRetriableError(
+      `Cannot store the ${field} of a job: it has ${measuredBytes} bytes, limit ${maxBytes}; store it elsewhere, and give a reference`,
+    );
   }
-  if (/^(Object|Array|String|Number|Boolean|Null|Undefined)$/.test(typeTag)) return value;
-  throw new TypeError(`a value of type ${typeTag} is not JSON`);
+  const copy = parseStored(json);
+  if (!ctx["~holdsDecryptedText"](copy)) return copy;
+  throw refusal("it contains a value that was encrypted in the message; give an id instead");
 }

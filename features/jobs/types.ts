@@ -12,7 +12,10 @@ import type { MessageOptions, PublishOptions } from "../../runtime/api/publish_o
 /** The state of a job. The last three are final. */
 export type JobState = "waiting" | "running" | "retrying" | "done" | "failed" | "cancelled";
 
-/** A snapshot of a job. It is plain JSON, so you can send it to a browser unchanged. */
+/**
+ * A snapshot of a job. It is plain JSON, except that `result` and `progress` contain a `bigint` where
+ * the handler gave one beyond 2^53.
+ */
 export interface JobStatus<Result = unknown, Progress = unknown> {
   /** The job's id, which is `meta.id` of its message. */
   readonly id: string;
@@ -24,7 +27,10 @@ export interface JobStatus<Result = unknown, Progress = unknown> {
   readonly progress?: Progress;
   /** The handler's return value, if the job is `done` or was `cancelled` too late to stop it. */
   readonly result?: Result;
-  /** The error of the last attempt, if the job is `retrying` or `failed`. */
+  /**
+   * The error of the last attempt, if the job is `retrying` or `failed`. If the job is `done`, it
+   * says why the result could not be stored.
+   */
   readonly error?: { readonly name: string; readonly message: string };
   /**
    * For a job with `after`: how many parts it has, how many have ended, and how many of those have
@@ -66,8 +72,9 @@ export interface JobContext<Progress = unknown> extends HandlerContext {
 }
 
 /**
- * Handles one job. The return value is the job's result: any JSON value of up to 64 KiB. A value
- * that is not JSON is ignored.
+ * Handles one job. The return value is the job's result: any JSON value of up to 64 KiB, which
+ * may contain bigints. If the value cannot be stored, the job is still done, but
+ * `Jobs.result` rejects.
  */
 export type JobHandler<Data = JsonObject> = (data: Data, ctx: JobContext) => unknown;
 

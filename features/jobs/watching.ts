@@ -14,6 +14,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { firstOf } from "../../internal/util/timeouts.ts";
 import { closedError } from "../../transports/kit/rules.ts";
 import { isFinal, type JobRecord, statusOf } from "./record_format.ts";
+import { stringifyStored } from "./record_json.ts";
 import type { Records } from "./record_store.ts";
 import { belongsToOtherStart } from "./starts.ts";
 import type { JobStatus, JobWatchOptions } from "./types.ts";
@@ -55,7 +56,7 @@ export async function* watchJob(
         const hasRestarted = lastRecord !== undefined && belongsToOtherStart(record, lastRecord);
         const status = hasRestarted && record.previous ? record.previous : statusOf(id, record);
         // A running job renews `updatedAtMs` periodically, which alone is not worth reporting.
-        const statusJson = JSON.stringify({ ...status, updatedAtMs: 0 });
+        const statusJson = stringifyStored({ ...status, updatedAtMs: 0 });
         if (statusJson !== lastStatusJson) yield status;
         if (isFinal(status.state)) return;
         lastStatusJson = statusJson;

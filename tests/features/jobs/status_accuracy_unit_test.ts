@@ -41,21 +41,6 @@ test("publish() with another URN rejects the id of a waiting or done job, but no
     assert.equal((await jobs.status("album-8"))?.state, "waiting");
   }));
 
-test("a result that is not JSON is left out, with one warning for its URN", () =>
-  withJobs({}, async ({ jobs, run, seen }) => {
-    const circular: Record<string, unknown> = {};
-    circular.self = circular;
-    const values = [new Response(null), new Map(), 1n, NaN, () => {}, circular];
-    jobs.handle(JOB, ({ n }) => values[Number(n)]);
-    const ids = await Promise.all(values.map((_, n) => jobs.publish(JOB, { n })));
-    await run();
-    for (const [index, id] of ids.entries()) {
-      const result: unknown = await jobs.result(id);
-      assert.equal(result, undefined, `values[${index}] was stored as ${JSON.stringify(result)}`);
-    }
-    assert.deepEqual(seen.of("warning").map(({ code }) => code), ["resultIgnored"]);
-  }));
-
 test("a job that has run despite a cancel shows its attempt and its result", () =>
   withJobs({}, async ({ jobs, clock, run }) => {
     jobs.handle(JOB, () => clock.sleep(100).then(() => "paid"));

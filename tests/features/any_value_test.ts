@@ -1,0 +1,181 @@
+/**
+ * A property test of the rule that a value arrives as it was sent, or the call refuses it.
+ *
+ * A _route_ is one way for data to travel, such as a timer or a job's result. Integers are compared
+ * by their digits, because an integer may be sent as a `bigint` and arrive as a number. Only data
+ * that contains a _lossy_ value, which JSON cannot carry, may be refused.
+ *
+ * @module
+ * @level unit
+ * @portable short
+ */
+
+import { BabelQueue, defineMessage, type JsonObject, memory, NonRetriableError } from "@bq/core";
+import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
+import { Jobs } from "@bq/core/jobs";
+import { planEdit } from "@bq/core/operations";
+import { InMemoryOutboxStore, Outbox, OutboxRelay } from "@bq/core/outbox";
+import { mapProvider } from "@bq/core/schema";
+import { type FakeClock, fakeClock } from "@bq/core/testing";
+import fc from "fast-check";
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { z } from "zod";
+import { test } from "../fixtures/harness.ts";
+
+const URN = "urn:babel:values:sent";
+const SEED = 20_270_104;
+const RUNS_PER_ROUTE = 150;
+const DELAY_MS = 1_000;
+
+class Secret {
+  readonly #value = 1;
+  get value(): number {
+    return this.#value;
+  }
+}
+
+const LOSSY_VALUES: readonly unknown[] = [
+  NaN,
+  -Infinity,
+  new Map([[1, 2]]),
+  Buffer.from("ab"),
+  new Uint16Array([1]),
+  Object.assign(new Error("no"), { code: 7 }),
+  new Secret(),
+];
+
+const oddText = fc.oneof(
+  fc.string({ unit: "binary", maxLength: 8 }),
+  fc.constantFrom("", "__proto__", "toJSON", "rawJSON", "\ud800", "\u2028\0", '\\"', "null", "{}"),
+  fc.constantFrom("9007199254740993", ":9007199254740993,", "12345678901234567890E0", "1e400"),
+);
+
+const numbers = fc.oneof(
+  fc.bigInt({ min: -(2n ** 70n), max: 2n ** 70n }),
+  fc.bigInt({ min: 2n ** 53n - 2n, max: 2n ** 53n + 2n }),
+  // A double prints the same digits as these integers.
+  fc.integer({ min: 1, max: 999 }).map((factor) => BigInt(factor) * 10n ** 17n),
+  fc.integer({ min: 53, max: 75 }).map((exponent) => 2 ** exponent),
+  fc.double({ noNaN: true, noDefaultInfinity: true }),
+  fc.integer(),
+);
+
+const { value: anyValue } = fc.letrec((tie) => ({
+  value: fc.oneof(
+    { maxDepth: 5, depthSize: "medium" },
+    { weight: 8, arbitrary: numbers },
+    { weight: 4, arbitrary: oddText },
+    { weight: 1, arbitrary: fc.constantFrom(null, true) },
+    // A plain `constantFrom` would inspect these objects.
+    { weight: 1, arbitrary: fc.nat(LOSSY_VALUES.length - 1).map((index) => LOSSY_VALUES[index]) },
+    { weight: 6, arbitrary: fc.array(tie("value"), { maxLength: 4 }) },
+    {
+      weight: 6,
+      arbitrary: fc.array(fc.tuple(oddText, tie("value")), { maxLength: 4 })
+        .map((entries) => Object.fromEntries(entries)),
+    },
+  ),
+}));
+
+function isLossy(value: unknown): boolean {
+  if (LOSSY_VALUES.includes(value)) return true;
+  return typeof value === "object" && value !== null && Object.values(value).some(isLossy);
+}
+
+/** Replaces each number with the digits that it prints, and each object with its entries. */
+function comparable(value: unknown): unknown {
+  if (typeof value === "number" || typeof value === "bigint") return { digits: `${value}` };
+  if (typeof value !== "object" || value === null) return value;
+  if (Array.isArray(value)) return value.map(comparable);
+  return { entries: Object.entries(value).map(([name, member]) => [name, comparable(member)]) };
+}
+
+/** Handles the queue's one message, and returns its field `value`. */
+async function receiveValue(bq: BabelQueue): Promise<unknown> {
+  const received: unknown[] = [];
+  await bq.handle(URN, (data) => void received.push(data["value"])).consume({ waitMs: 0 });
+  assert.equal(received.length, 1);
+  return received[0];
+}
+
+/** Each route sends `value`, and returns what arrives. */
+const ROUTES: Record<
+  string,
+  (bq: BabelQueue, value: unknown, clock: FakeClock) => Promise<unknown>
+> = {
+  async "a plain publish"(bq, value) {
+    await bq.publish(URN, { value });
+    return await receiveValue(bq);
+  },
+
+  async "a typed publish"(bq, value) {
+    const definition = defineMessage(URN, z.object({ value: z.unknown() }));
+    const received: unknown[] = [];
+    await bq.publish(definition, { value });
+    await bq.handle(definition, (data) => void received.push(data.value)).consume({ waitMs: 0 });
+    return received[0];
+  },
+
+  async "an encrypted publish"(bq, value) {
+    const schemas = mapProvider({ [URN]: { properties: { value: { "x-gdpr-sensitive": true } } } });
+    bq.use(gdpr({ schemas, cipher: new AesGcmCipher(new Uint8Array(32)) }));
+    await bq.publish(URN, { value });
+    return await receiveValue(bq);
+  },
+
+  async "a timer"(bq, value, clock) {
+    // A cancelable message always waits in the companion.
+    await bq.publish(URN, { value }, { delayMs: DELAY_MS, cancelable: true });
+    await clock.advance(DELAY_MS);
+    return await receiveValue(bq);
+  },
+
+  async "the outbox"(bq, value) {
+    const store = new InMemoryOutboxStore();
+    await new Outbox(bq, store).publish(null, URN, { value });
+    await new OutboxRelay(bq, store).drain();
+    return await receiveValue(bq);
+  },
+
+  async "a job's result"(bq, value) {
+    const jobs = new Jobs(bq);
+    jobs.handle(URN, () => ({ value }));
+    const id = await jobs.publish(URN, {});
+    await bq.consume({ waitMs: 0 });
+    return (await jobs.result<{ value: unknown }>(id)).value;
+  },
+
+  async "an edit of another field"(bq, value) {
+    const received: unknown[] = [];
+    bq.handle(URN, (data) => {
+      if (!data["isFixed"]) throw new NonRetriableError("not fixed");
+      received.push(data["value"]);
+    });
+    await bq.publish(URN, { value, isFixed: false });
+    await bq.consume({ waitMs: 0 });
+    const change = (data: JsonObject): JsonObject => ({ ...data, isFixed: true });
+    await (await planEdit(bq, "values.dlq", { change })).apply();
+    await bq.consume({ waitMs: 0 });
+    return received[0];
+  },
+};
+
+for (const [name, route] of Object.entries(ROUTES)) {
+  test(`${name} delivers any value unchanged, or refuses it if it is lossy`, () =>
+    fc.assert(
+      fc.asyncProperty(anyValue, async (value) => {
+        const clock = fakeClock();
+        const options = { queue: "values", companion: true, clock, onEvent() {} } as const;
+        const bq = new BabelQueue(memory(), options);
+        try {
+          const arrival = route(bq, value, clock);
+          if (isLossy(value)) await assert.rejects(arrival, { code: "invalid_data" });
+          else assert.deepEqual(comparable(await arrival), comparable(value));
+        } finally {
+          await bq.close();
+        }
+      }),
+      { seed: SEED, numRuns: RUNS_PER_ROUTE },
+    ));
+}

@@ -13,6 +13,7 @@ import { type FoundMessage, planDrop, planEdit, planRedrive } from "@bq/core/ope
 import { Once } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { loadApplication } from "../setup/application.ts";
+import { keepUneditedCiphertexts } from "../setup/encrypted_numbers.ts";
 import { examples, repeated } from "../terminal/arguments.ts";
 import { confirmBrowseForPlan } from "../steps/consent.ts";
 import { assertKeepsCiphertexts, clearTextWarnings } from "../files/clear_text.ts";
@@ -25,6 +26,7 @@ import {
   selectionOf,
   whereOption,
 } from "../terminal/selection.ts";
+import { withAllLiterals, withParsedNumbers } from "../text/exact_numbers.ts";
 import type { Session } from "../setup/session.ts";
 import { drop, dryRunOption, keepOption, rateOption, write, yesOption } from "../steps/writer.ts";
 
@@ -139,20 +141,26 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       const warnOnce = new Once();
       // Decrypts, edits, validates and re-encrypts one payload. The edit must not silently replace
       // an encrypted value with plaintext, unless the user passed `--not-encrypted`.
-      const change = (data: JsonObject, { urn }: FoundMessage): Promise<JsonObject> =>
+      const change = (data: JsonObject, { urn, body }: FoundMessage): Promise<JsonObject> =>
         application.withDecrypted(urn, data, async (decrypted) => {
-          const edited = applyEdits(decrypted);
+          const exactDecrypted = await application.withDecryptedLiterals(decrypted, data);
+          const exactEdited = applyEdits(withAllLiterals(exactDecrypted, body));
+          const edited = withParsedNumbers(exactEdited);
           if (!application.encrypts && !options.notEncrypted) assertStaysEncrypted(data, edited);
           await application.check(urn, edited);
           const stored = await application.encrypt(urn, edited);
-          if (options.notEncrypted) return stored;
           const stages = { original: data, decrypted, edited, stored };
+          const encrypted = cipher === undefined
+            ? keepUneditedCiphertexts(stages) as JsonObject
+            : stored;
+          const exactStored = await application.withStoredLiterals(encrypted, exactEdited);
+          if (options.notEncrypted) return exactStored;
           if (cipher !== undefined) await assertKeepsCiphertexts(stages, cipher);
           for (const warning of clearTextWarnings(stages)) {
             const isNew = warnOnce.first(warning);
             if (isNew) warn(warning);
           }
-          return stored;
+          return exactStored;
         });
       await write(session, options, {
         id,

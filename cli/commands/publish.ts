@@ -7,10 +7,10 @@
 
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { type Application, loadApplication } from "../setup/application.ts";
-import { warnOfMissingKey } from "../setup/missing_key.ts";
 import { durationMs, examples, instant, repeated } from "../terminal/arguments.ts";
 import { parseNameValue, readJsonArgument } from "../files/data_changes.ts";
 import { UsageError } from "../terminal/exit.ts";
+import { withParsedNumbers } from "../text/exact_numbers.ts";
 import type { Session } from "../setup/session.ts";
 
 /** Registers `publish`. */
@@ -43,26 +43,26 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       if (at && at.getTime() < Date.now()) {
         out.problem("warning", "the --at time is in the past, so the message is due immediately");
       }
-      const data = await readJsonArgument(
+      const exactData = await readJsonArgument(
         io,
         input,
         "the data",
         (await session.config()).options?.limits,
       );
+      const data = withParsedNumbers(exactData);
       const headers = Object.fromEntries(
         (header ?? []).map((pair) => parseNameValue(pair, "--header")),
       );
       const application = await loadApplication(session);
       await application.check(urn, data);
-      if (!application.encrypts) await warnOfMissingKey(session, urn, data);
       if (dryRun) {
         // Encrypt and discard the result, so that a dry run also reports encryption errors.
-        await application.encrypt(urn, data);
+        await application.withStoredLiterals(await application.encrypt(urn, data), exactData);
         if (out.json) return out.jsonLine({ urn, dryRun });
         return out.line(`${await describeValidation(application, urn)} Nothing was sent.`);
       }
       const bq = await session.client();
-      for (const plugin of application.plugins) bq.use(plugin);
+      for (const plugin of application.pluginsToPublish(exactData)) bq.use(plugin);
       const { queue = application.queueOf(urn) ?? bq.internals.queue } = options;
       if (header && !bq.transport.capabilities.headers) {
         out.problem("warning", "this broker does not support headers, so --header is ignored");

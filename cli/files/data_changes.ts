@@ -1,6 +1,7 @@
 /**
  * Parses message data from the command line: the payload of `bq publish`, and the `--patch`,
- * `--set` and `--unset` options of `bq dlq edit`.
+ * `--set` and `--unset` options of `bq dlq edit`. Numbers keep their literals, as
+ * `text/exact_numbers.ts` describes.
  *
  * @module
  */
@@ -11,27 +12,30 @@ import { hasTooManyValues, readJsonFile } from "@bq/core/transport";
 import { UsageError } from "../terminal/exit.ts";
 import { readErrorThrower, readText } from "./files.ts";
 import type { Io } from "../terminal/io.ts";
+import {
+  getOwnMember,
+  isContainer,
+  mapMembers,
+  parseKeepingLiterals,
+  parseWithLiterals,
+  withParsedNumbers,
+} from "../text/exact_numbers.ts";
 import { jsonText } from "../text/printable.ts";
 import { MASK, maskEncrypted } from "../text/secrets.ts";
 import { isWindows, shellWord } from "../text/shell.ts";
 
-/** Parses JSON, with a `bigint` for each integer that a number would round. */
-function parseWithBigInts(text: string): unknown {
-  return JSON.parse(text, (_, value, context?: { readonly source?: string }) => {
-    const isUnsafe = typeof value === "number" && !Number.isSafeInteger(value);
-    return isUnsafe && /^-?\d+$/.test(context?.source ?? "") ? BigInt(context!.source!) : value;
-  });
-}
-
 /**
  * Reads a JSON object from an argument: literal JSON, `@file`, or `-` for standard input. Errors
  * refer to literal JSON as `description`. `maxBytes` has the same default as in the client.
+ *
+ * @param parse Parses the text, once it is known to be valid.
  */
 export async function readJsonArgument(
   io: Io,
   input: string,
   description: string,
   { maxBytes = 2 ** 26, ...limits }: BabelQueueOptions["limits"] = {},
+  parse: (text: string) => unknown = parseKeepingLiterals,
 ): Promise<JsonObject> {
   const path = input === "-" ? input : input.startsWith("@") ? input.slice(1) : undefined;
   const refuse = path !== undefined ? readErrorThrower(path) : (why: string): never => {
@@ -43,9 +47,22 @@ export async function readJsonArgument(
   }
   const value = readJsonFile(text, refuse);
   if (!isContainer(value) || Array.isArray(value)) refuse("it must be a JSON object");
-  // Parsing with a reviver takes many times the memory, so do it only if the text may contain an
-  // unsafe integer, which has at least 16 digits.
-  return (/\d{16}/.test(text) ? parseWithBigInts(text) : value) as JsonObject;
+  assertNoMask(value, "data");
+  return parse(text.replace(/^\ufeff/, "")) as JsonObject;
+}
+
+/** Throws if a value was copied from output in which encrypted fields are masked. */
+function assertNoMask(value: unknown, path: string): void {
+  if (value === MASK) {
+    throw new UsageError(
+      `Cannot set ${path} to '${MASK}': that is only the placeholder that bq shows for an ` +
+        "encrypted value. Omit the field, or give its real value",
+    );
+  }
+  if (!isContainer(value)) return;
+  for (const [name, member] of Object.entries(value)) {
+    if (member === MASK || isContainer(member)) assertNoMask(member, `${path}.${name}`);
+  }
 }
 
 /** Splits `name=value` at the first `=`. `option` names the option in the error message. */
@@ -62,7 +79,7 @@ export function parseNameValue(
 export interface Change {
   /** A description of each step, to show to the user. */
   readonly steps: readonly string[];
-  /** Returns a changed copy of the data. */
+  /** Returns a changed copy of the data, in which each new number is an exact number. */
   apply(data: JsonObject): JsonObject;
 }
 
@@ -80,11 +97,14 @@ export async function parseEditOptions(
   if (ignored.length > 0) {
     warn("Only the last --patch is applied. Merge the patches into one object.");
   }
-  const patch = lastPatch === undefined ? {} : await readJsonArgument(io, lastPatch, "--patch");
+  const patch = lastPatch === undefined
+    ? {}
+    : await readJsonArgument(io, lastPatch, "--patch", {}, parseWithLiterals);
   const assignments = (options.set ?? []).map((text) => {
     const [path, value] = parseNameValue(text, "--set");
     return [parsePath(path), parseValue(value), value] as const;
   });
+  for (const [keys, value] of assignments) assertNoMask(value, `data.${keys.join(".")}`);
   const removals = (options.unset ?? []).map(parsePath);
   const steps = [
     ...(options.patch === undefined ? [] : [`patch ${Object.keys(patch).join(", ")}`]),
@@ -97,11 +117,15 @@ export async function parseEditOptions(
   return {
     steps,
     apply(data) {
-      const changed = structuredClone(mergePatch(data, patch));
+      const changed = deepCopy(mergePatch(data, patch)) as JsonObject;
       for (const [keys, value, rawText] of assignments) {
         if (
           !warnedPaths.has(keys) &&
-          mayBeMeantAsString(keys.reduce(getOwnMember, data), value, rawText)
+          mayBeMeantAsString(
+            withParsedNumbers(keys.reduce(getOwnMember, data)),
+            withParsedNumbers(value),
+            rawText,
+          )
         ) {
           warnedPaths.add(keys);
           const path = keys.join(".");
@@ -110,11 +134,11 @@ export async function parseEditOptions(
             ? "put the value in a file and use --patch"
             : `use --set ${shellWord(`${path}="${rawText}"`)}`;
           warn(
-            `--set stores data.${path} as the number ${value}. ` +
+            `--set stores data.${path} as the number ${jsonText(value)}. ` +
               `To store a string, ${remedy}`,
           );
         }
-        setAtPath(changed, keys, structuredClone(value));
+        setAtPath(changed, keys, deepCopy(value));
       }
       for (const keys of removals) removeAtPath(changed, keys);
       return changed;
@@ -124,7 +148,7 @@ export async function parseEditOptions(
 
 /**
  * Returns true if `--set` produces a number where the user may have meant a string: the field was a
- * string, or it was not a number and parsing changes the text, as when `1.10` becomes `1.1`.
+ * string, or it was not a number and a reader would change the text, as from `1.10` to `1.1`.
  */
 function mayBeMeantAsString(oldValue: unknown, value: unknown, rawText: string): boolean {
   if (typeof value !== "number" && typeof value !== "bigint") return false;
@@ -148,26 +172,23 @@ function parsePath(path: string): string[] {
  * an object, an array or a quoted string is an error.
  */
 function parseValue(text: string): unknown {
+  // Pass the placeholder on as a string, so that its error is not one about JSON syntax.
+  if (text === MASK) return text;
   if (/^\s*["[{]/.test(text)) {
     readJsonFile(text, (why) => {
       throw new UsageError(`Cannot read the value of --set: ${why}`);
     });
   }
   try {
-    return parseWithBigInts(text);
+    return parseWithLiterals(text);
   } catch {
     return text;
   }
 }
 
-type Container = Record<string, unknown>;
-
-function isContainer(value: unknown): value is Container {
-  return typeof value === "object" && value !== null;
-}
-
-function getOwnMember(value: unknown, key: string): unknown {
-  return isContainer(value) && Object.hasOwn(value, key) ? value[key] : undefined;
+/** Unlike `structuredClone`, this keeps exact numbers. */
+function deepCopy(value: unknown): unknown {
+  return isContainer(value) ? mapMembers(value, deepCopy) : value;
 }
 
 /** Sets a value in place, creating missing objects. An array may grow by one item at its end. */

@@ -3,14 +3,16 @@
  *
  * The editor shows each encrypted field as a _mask_, the text `[encrypted]`. So an edit involves
  * three versions of the data: `stored` has the ciphertexts, `shown` has the masks, and `edited` is
- * `shown` with the user's changes. The result is `edited` with the ciphertexts put back.
+ * `shown` with the user's changes. The result is `edited` with the ciphertexts put back. In all
+ * three, numbers keep their literals (see `text/exact_numbers.ts`), and are compared by their text.
  *
  * @module
  */
 
 import { BabelQueueError, type JsonObject, type JsonValue } from "@bq/core";
-import { mergePatch } from "@bq/core/operations";
+import { type FoundMessage, mergePatch } from "@bq/core/operations";
 import { messageOf } from "@bq/core/transport";
+import { isContainer, parseWithLiterals, withAllLiterals } from "../text/exact_numbers.ts";
 import { jsonText } from "../text/printable.ts";
 import { MASK, maskEncrypted } from "../text/secrets.ts";
 
@@ -21,21 +23,12 @@ function refuse(why: string): never {
 }
 
 function isObject(value: unknown): value is JsonObject {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
+  return isContainer(value) && !Array.isArray(value);
 }
 
 function getOwnMember(value: MaybeJson, name: string): MaybeJson {
-  if (typeof value !== "object" || value === null || !Object.hasOwn(value, name)) return undefined;
+  if (!isContainer(value) || !Object.hasOwn(value, name)) return undefined;
   return (value as JsonObject)[name];
-}
-
-/** A `JSON.parse` reviver that turns an integer beyond 2^53 into a `bigint`, to keep its digits. */
-function reviveBigInt(
-  _: string,
-  value: unknown,
-  { source = "" }: { source?: string } = {},
-): unknown {
-  return /^-?\d+$/.test(source) && !Number.isSafeInteger(value) ? BigInt(source) : value;
 }
 
 /**
@@ -44,15 +37,19 @@ function reviveBigInt(
  * @param isFullData True if the text replaces one message's data; false if it is a merge patch.
  * @throws {BabelQueueError} `invalid_data` if the text is not a JSON object.
  */
-export function parseEdit(text: string, isFullData: boolean): (data: JsonObject) => JsonObject {
+export function parseEdit(
+  text: string,
+  isFullData: boolean,
+): (data: JsonObject, message: FoundMessage) => JsonObject {
   let input: unknown;
   try {
-    input = JSON.parse(text, reviveBigInt);
+    input = parseWithLiterals(text);
   } catch (error) {
     refuse(`it is not valid JSON (${messageOf(error)})`);
   }
   if (!isObject(input)) refuse("it must be a JSON object");
-  return (data) => {
+  return (parsedData, { body }) => {
+    const data = withAllLiterals(parsedData, body);
     const shown = maskEncrypted(data);
     return unmask(data, shown, isFullData ? input : mergePatch(shown, input), "data") as JsonObject;
   };
@@ -78,7 +75,7 @@ function unmask(stored: MaybeJson, shown: MaybeJson, edited: JsonValue, path: st
         "mistaken plain text for ciphertext, use 'bq dlq edit --not-encrypted' instead",
     );
   }
-  if (typeof edited === "object" && edited !== null) {
+  if (isContainer(edited)) {
     // Masks are matched to ciphertexts by index, so a moved item could get its neighbour's value.
     // Forget the originals instead, so that any mask in this array is refused below.
     if (Array.isArray(edited) && Array.isArray(shown) && haveItemsMoved(shown, edited)) {

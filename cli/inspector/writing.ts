@@ -30,6 +30,7 @@ import {
 import type { Context, Hono, MiddlewareHandler } from "hono";
 import { HTTPException } from "hono/http-exception";
 import { clearTextWarnings } from "../files/clear_text.ts";
+import { withExactNumbers } from "../text/exact_numbers.ts";
 import { parseEdit } from "./changes.ts";
 import { selectsOnlyJobs } from "./job_selection.ts";
 import { readOperation, readScope, readSelection } from "./plan_request.ts";
@@ -76,7 +77,7 @@ export function addPlanRoutes(app: Hono, site: Site): void {
       : await findWithoutReceiving(site, { queue, dead: true }, ref);
     // The editor shows a single message's data in full. For several messages, or data that is too
     // large, `text` is null, and the editor starts with an empty JSON merge patch instead.
-    const text = editableText(message?.data ?? null);
+    const text = editableText(message?.data ? withExactNumbers(message.data, message.body) : null);
     return c.html(editPage(site, { ...selection, whole: text !== null, text: text ?? "{\n  \n}" }));
   });
 

@@ -18,10 +18,12 @@ import {
   type Plugin,
   type PublishContext,
 } from "@bq/core";
-import { gdpr } from "@bq/core/gdpr";
+import { type Cipher, gdpr } from "@bq/core/gdpr";
 import { definitionProvider, schema, type SchemaProvider } from "@bq/core/schema";
 import { EXIT, UsageError } from "../terminal/exit.ts";
+import { restoreLiterals } from "../text/exact_numbers.ts";
 import { maskEncrypted, type Reveal } from "../text/secrets.ts";
+import { decryptLiterals, encryptLiterals } from "./encrypted_numbers.ts";
 import type { Session } from "./session.ts";
 
 /** The config's `schemas`, and the plugin that the CLI creates to validate against them. */
@@ -40,12 +42,15 @@ export class Application {
   readonly #definitions: readonly MessageDefinition<unknown, unknown>[];
   readonly #gdprPlugin: Plugin | undefined;
   readonly #schemas: ConfiguredSchemas | undefined;
+  readonly #cipher: Cipher | undefined;
 
   constructor(
     plugins: readonly (Plugin | Middleware)[],
     definitions: readonly MessageDefinition<unknown, unknown>[],
     schemas?: ConfiguredSchemas,
+    cipher?: Cipher,
   ) {
+    this.#cipher = cipher;
     this.#schemas = schemas;
     this.plugins = plugins;
     this.#definitions = definitions;
@@ -92,9 +97,51 @@ export class Application {
     }
   }
 
-  /** Returns the data decrypted, as a handler would receive it. */
+  /** Returns the data decrypted, for display. */
   decrypt(urn: string, data: JsonObject): Promise<JsonObject> {
-    return this.withDecrypted(urn, data, (plaintext) => Promise.resolve(plaintext));
+    return this.withDecrypted(
+      urn,
+      data,
+      (plaintext) => this.withDecryptedLiterals(plaintext, data),
+    );
+  }
+
+  /** Returns `decrypted` with the number literals that the ciphertexts in `stored` contain. */
+  async withDecryptedLiterals(decrypted: JsonObject, stored: JsonObject): Promise<JsonObject> {
+    if (this.#cipher === undefined) return decrypted;
+    return await decryptLiterals(decrypted, stored, this.#cipher) as JsonObject;
+  }
+
+  /** Returns `encrypted` with the number literals of `exact`, also inside its ciphertexts. */
+  async withStoredLiterals(encrypted: JsonObject, exact: JsonObject): Promise<JsonObject> {
+    const stored = this.encrypts
+      ? await encryptLiterals(encrypted, exact, this.#cipher)
+      : encrypted;
+    return restoreLiterals(stored as JsonObject, exact);
+  }
+
+  /**
+   * Returns the plugins for one publish of the parsed form of `exact`. The application's plugins
+   * see parsed numbers, and each number that they leave unchanged is sent with its literal.
+   */
+  pluginsToPublish(exact: JsonObject): (Plugin | Middleware)[] {
+    const gdprPlugin = this.#gdprPlugin;
+    const encryptExactly: Plugin["publish"] = (message, next) =>
+      gdprPlugin!.publish!(message, async (changes) => {
+        if (changes?.data === undefined) return await next(changes);
+        const exactInput = restoreLiterals(message.data, exact);
+        const data = await encryptLiterals(changes.data, exactInput, this.#cipher) as JsonObject;
+        return await next({ ...changes, data });
+      });
+    const plugins = this.plugins.map((plugin) =>
+      plugin === gdprPlugin && gdprPlugin.publish
+        ? { ...gdprPlugin, publish: encryptExactly }
+        : plugin
+    );
+    return [...plugins, {
+      name: "number literals",
+      publish: (message, next) => next({ data: restoreLiterals(message.data, exact) }),
+    }];
   }
 
   /**
@@ -190,7 +237,7 @@ export async function loadApplication(session: Session): Promise<Application> {
     }
     plugins.push(gdpr({ schemas: schemas ?? definitionProvider(definitions), cipher, onWarning }));
   }
-  return new Application(plugins, definitions, configuredSchemas);
+  return new Application(plugins, definitions, configuredSchemas, cipher);
 }
 
 /**

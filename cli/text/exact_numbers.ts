@@ -1,6 +1,9 @@
 /**
- * Preserves the exact digits of a message's numbers for display. Parsing JSON rounds long numbers
- * to doubles, so this module parses the body again and substitutes `JSON.rawJSON` values for them.
+ * Preserves the _literal_ of each number, which is its text in the JSON. Parsing rounds a long
+ * number, and turns `2.0` into `2`, which is another type in many languages. So the tools carry
+ * literals as _exact numbers_: `JSON.rawJSON` values, which `JSON.stringify` writes verbatim.
+ *
+ * Schemas and plugins do not know such values, and get the result of `withParsedNumbers` instead.
  *
  * @module
  */
@@ -12,41 +15,101 @@ const RAW_JSON = JSON as unknown as {
   isRawJSON(value: unknown): boolean;
 };
 
-/** Matches a number with enough digits, or a large enough exponent, to be rounded in a double. */
-const MAY_BE_ROUNDED = /\d[\d.]{16}|\d[eE][+-]?\d{3}/;
+/** Matches a number with a fraction, an exponent or 16 digits, and `-0`. It also sees strings. */
+const MAY_BE_RESPELT = /[:,[]\s*(?:-?\d{1,15}[.eE]|-?\d{16}|-0)/;
 
-/** Returns true for a number from `withExactNumbers`, which `JSON.stringify` writes verbatim. */
-export function isExactNumber(value: unknown): boolean {
+/** Returns true for an exact number. */
+export function isExactNumber(value: unknown): value is { readonly rawJSON: string } {
   return RAW_JSON.isRawJSON(value);
 }
 
+/** Returns true for an object or an array, but not for an exact number. */
+export function isContainer(value: unknown): value is Record<string, unknown> {
+  return typeof value === "object" && value !== null && !isExactNumber(value);
+}
+
+/** Returns a container's own member, or undefined if there is none. */
+export function getOwnMember(value: unknown, name: string): unknown {
+  return isContainer(value) && Object.hasOwn(value, name) ? value[name] : undefined;
+}
+
+/** Copies a container, with each member transformed. */
+export function mapMembers(
+  container: object,
+  transform: (member: unknown, name: string) => unknown,
+): unknown {
+  if (Array.isArray(container)) return container.map((item, index) => transform(item, `${index}`));
+  return Object.fromEntries(
+    Object.entries(container).map(([name, member]) => [name, transform(member, name)]),
+  );
+}
+
+/** Parses JSON, with every number as an exact number. */
+export function parseWithLiterals(text: string): unknown {
+  return JSON.parse(
+    text,
+    (_, value, { source = "" }: { source?: string } = {}) =>
+      typeof value === "number" ? RAW_JSON.rawJSON(source) : value,
+  );
+}
+
 /**
- * Returns `data`, for printing only, with each rounded number restored to its original digits from
- * `body`. A number that was changed since it was parsed from `body` is left as it is.
+ * Parses the text of an object, with an exact number only where parsing could change the literal.
+ * This takes far less memory than `parseWithLiterals` if the text has no such number.
+ */
+export function parseKeepingLiterals(text: string): unknown {
+  if (!MAY_BE_RESPELT.test(text)) return JSON.parse(text);
+  return JSON.parse(text, (_, value, { source = "" }: { source?: string } = {}) => {
+    if (typeof value !== "number") return value;
+    const isUnchanged = source === `${value}` && Math.abs(value) <= Number.MAX_SAFE_INTEGER;
+    return isUnchanged ? value : RAW_JSON.rawJSON(source);
+  });
+}
+
+/** Copies a value with its exact numbers parsed. An integer beyond 2^53 becomes a `bigint`. */
+export function withParsedNumbers<Value>(value: Value): Value {
+  if (isContainer(value)) return mapMembers(value, withParsedNumbers) as Value;
+  if (!isExactNumber(value)) return value;
+  const number = Number(value.rawJSON);
+  const isLongInteger = !Number.isSafeInteger(number) && /^-?\d+$/.test(value.rawJSON);
+  return (isLongInteger ? BigInt(value.rawJSON) : number) as Value;
+}
+
+/**
+ * Returns `data` for printing, with the literals that it has in `body`. A number that was changed
+ * since it was parsed from `body` is left as it is.
  */
 export function withExactNumbers(data: JsonObject, body: Uint8Array): JsonObject {
   const text = new TextDecoder().decode(body);
-  if (!MAY_BE_ROUNDED.test(text)) return data;
+  if (!MAY_BE_RESPELT.test(text)) return data;
   try {
-    return overlay(data, JSON.parse(text, keepDigits).data) as JsonObject;
+    return restoreLiterals(data, getOwnMember(parseKeepingLiterals(text), "data"));
   } catch {
     // The body is nested too deeply for `JSON.parse` with a reviver.
     return data;
   }
 }
 
-function keepDigits(_: string, value: unknown, { source = "" }: { source?: string } = {}): unknown {
-  return typeof value === "number" && MAY_BE_ROUNDED.test(source)
-    ? RAW_JSON.rawJSON(source)
-    : value;
+/** Returns `data` for editing, with every number as the exact number that it has in `body`. */
+export function withAllLiterals(data: JsonObject, body: Uint8Array): JsonObject {
+  const envelope = parseWithLiterals(new TextDecoder().decode(body));
+  return restoreLiterals(data, getOwnMember(envelope, "data"));
 }
 
-/** Copies `value`, taking each exact number from the same position in the reparsed `exact`. */
-function overlay(value: unknown, exact: unknown): unknown {
-  if (isExactNumber(exact)) return value === Number(JSON.stringify(exact)) ? exact : value;
-  if (typeof value !== "object" || value === null) return value;
-  if (Array.isArray(value)) return value.map((item, index) => overlay(item, Object(exact)[index]));
-  return Object.fromEntries(
-    Object.entries(value).map(([name, member]) => [name, overlay(member, Object(exact)[name])]),
-  );
+/** Copies `value`, replacing each number with the equal exact number at its position in `exact`. */
+export function restoreLiterals<Value>(value: Value, exact: unknown): Value {
+  if (isExactNumber(exact)) {
+    return isParsedFrom(value, exact.rawJSON) ? exact as Value : value;
+  }
+  if (!isContainer(value) || !isContainer(exact)) return value;
+  return mapMembers(
+    value,
+    (member, name) => restoreLiterals(member, getOwnMember(exact, name)),
+  ) as Value;
+}
+
+function isParsedFrom(value: unknown, literal: string): boolean {
+  if (typeof value !== "bigint") return value === Number(literal);
+  // A long fraction may be rounded to an integer, which a plugin then reads as a `bigint`.
+  return `${value}` === literal || (/[.eE]/.test(literal) && `${value}` === `${Number(literal)}`);
 }

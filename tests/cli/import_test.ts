@@ -91,11 +91,11 @@ crewTest("the plan warns if a line has no queue and its body is not an envelope"
   assert.doesNotMatch(await warningsFor(crew, JSON.stringify({ body: envelope })), /plain data/);
 });
 
-crewTest("the plan warns about the output of dlq ls --json, but not an export", async (crew) => {
+crewTest("import refuses the output of dlq ls --json, but not an export", async (crew) => {
   await crew.client().publish(ORDER, {}, { queue: "orders.dlq" });
   const listing = assertExitCode(await crew.bq("dlq ls orders.dlq --json")).stdout;
   const exported = assertExitCode(await crew.bq("export orders.dlq")).stdout;
 
-  assert.match(await warningsFor(crew, listing), /from a listing/);
+  await assert.rejects(warningsFor(crew, listing), /from a listing.*'bq export'/);
   assert.doesNotMatch(await warningsFor(crew, exported), /from a listing/);
 });

@@ -73,7 +73,7 @@ for (const { what, flags, env, warnsOf } of ENVIRONMENTS) {
 const EDITS = {
   // A string field becomes a number.
   "--set zip=10115": { warnings: 1, sent: { zip: 10115 } },
-  // Parsing drops the trailing zero of a new field.
+  // A reader drops the trailing zero of a new field.
   "--set version=1.10": { warnings: 1, sent: { version: 1.1 } },
   '--set version="1.10"': { warnings: 0, sent: { version: "1.10" } },
   // `price` is already a number, and parsing does not change the text of `count`.

@@ -23,7 +23,7 @@ interface RawJson {
 }
 
 /** Captures a JSON string (with its colon, if it is a key), number, boolean or null. */
-const JSON_TOKEN = /("(?:[^"\\\n]|\\.)*"(?::|)|-?\b\d[\d.e+-]*|\btrue\b|\bfalse\b|\bnull\b)/;
+const JSON_TOKEN = /("(?:[^"\\\n]|\\.)*"(?::|)|-?\b\d[\d.eE+-]*|\btrue\b|\bfalse\b|\bnull\b)/;
 
 /**
  * Formats data as JSON of at most about `maxChars` characters, with encrypted values masked. `cut`

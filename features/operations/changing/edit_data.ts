@@ -15,6 +15,15 @@ import { toJson } from "../../../core/json.ts";
 import { parseExactly } from "../../../core/numbers.ts";
 import { endOfContainer, endOfString, skipSpace } from "../../../core/scan.ts";
 import { encodeUtf8 } from "../../../core/text.ts";
+import {
+  findMovedNumbers,
+  holdsRaw,
+  isRaw,
+  type MovedNumbers,
+  parseWithLiterals,
+  withExactValues,
+  withMovedNumbers,
+} from "./number_literals.ts";
 
 /** The source text of one object member or array item. */
 interface Entry {
@@ -48,13 +57,18 @@ interface Entry {
  */
 export function mergePatch(data: JsonObject, patch: JsonObject): JsonObject {
   // Unlike a plain object, a `Map` treats `__proto__` as an ordinary key.
-  const members = new Map<string, JsonValue>(isObject(data) ? Object.entries(data) : []);
+  const members = new Map<string, JsonValue>(hasMembers(data) ? Object.entries(data) : []);
   for (const [name, value] of Object.entries(patch)) {
     if (value === null) members.delete(name);
-    else if (!isObject(value)) members.set(name, value);
+    else if (!hasMembers(value)) members.set(name, value);
     else members.set(name, mergePatch(members.get(name) as JsonObject, value as JsonObject));
   }
   return Object.fromEntries(members);
+}
+
+/** Returns true for a JSON object. A value from `JSON.rawJSON` only looks like one. */
+function hasMembers(value: unknown): value is Record<string, unknown> {
+  return isObject(value) && !isRaw(value);
 }
 
 /**
@@ -69,10 +83,12 @@ export function withData(bodyText: string, data: JsonObject): Uint8Array {
   const entries = splitEntries(bodyText.trim());
   const dataIndex = entries.findLastIndex(({ name }) => name === "data");
   if (dataIndex < 0) entries.push({ name: "data", head: '"data":', value: json, tail: "" });
-  else {entries[dataIndex] = {
-      ...entries[dataIndex]!,
-      value: rewriteValue(entries[dataIndex]!.value, parseExactly(json, true)),
-    };}
+  else {
+    const entry = entries[dataIndex]!;
+    const value = withExactValues(parseExactly(json, true), data);
+    const moved = findMovedNumbers(entry.value, value);
+    entries[dataIndex] = { ...entry, value: rewriteValue(entry.value, value, moved) };
+  }
   return encodeUtf8(`{${joinEntries(entries)}}`);
 }
 
@@ -82,51 +98,59 @@ export function withPatch(bodyText: string, patch: JsonObject): Uint8Array {
     const { name, value } = entry;
     if (!Object.hasOwn(patch, name)) return entry;
     const patched = mergePatch({ [name]: parseExactly(value, true) as JsonValue }, patch);
-    return { ...entry, value: rewriteValue(value, patched[name]) };
+    return { ...entry, value: rewriteValue(value, patched[name], new Map()) };
   });
   return encodeUtf8(`{${joinEntries(entries)}}`);
 }
 
 /** Serializes `value`, reusing the parts of `oldText` that have not changed. */
-function rewriteValue(oldText: string, value: unknown): string {
-  if (oldText[0] === "{" && isObject(value)) return rewriteObject(oldText, value);
-  if (oldText[0] === "[" && Array.isArray(value)) return rewriteArray(oldText, value);
-  if (oldText[0] === "{" || oldText[0] === "[") return toJson(value, "/data")!;
+function rewriteValue(oldText: string, value: unknown, moved: MovedNumbers): string {
+  if (oldText[0] === "{" && hasMembers(value)) return rewriteObject(oldText, value, moved);
+  if (oldText[0] === "[" && Array.isArray(value)) return rewriteArray(oldText, value, moved);
+  if (oldText[0] === "{" || oldText[0] === "[") return serialize(value, moved);
   const oldValue = parseExactly(oldText);
   // `parseExactly` returns a `bigint` for an integer beyond 2^53. If the new value is that integer
   // rounded, it was not edited: it only went through `JSON.parse`.
   const isUnchanged = oldValue === value ||
     (typeof oldValue === "bigint" && Number(oldValue) === value);
-  return isUnchanged ? oldText : toJson(value, "/data")!;
+  return isUnchanged ? oldText : serialize(value, moved);
 }
 
-function rewriteObject(oldText: string, value: Record<string, unknown>): string {
+function rewriteObject(
+  oldText: string,
+  value: Record<string, unknown>,
+  moved: MovedNumbers,
+): string {
   const entries = splitEntries(oldText);
   const lastByName = new Map(entries.map((entry) => [entry.name, entry]));
   const kept = entries.filter(({ name }) => Object.hasOwn(value, name)).map((entry) =>
     // If a name is repeated, JSON parsers use the last member, so only that one is edited.
     lastByName.get(entry.name) === entry
-      ? { ...entry, value: rewriteValue(entry.value, ownProperty(value, entry.name)) }
+      ? { ...entry, value: rewriteValue(entry.value, ownProperty(value, entry.name), moved) }
       : entry
   );
   const added = Object.keys(value).filter((name) => !lastByName.has(name))
-    .map((name) => newEntry(`${JSON.stringify(name)}:`, ownProperty(value, name)));
+    .map((name) => newEntry(`${JSON.stringify(name)}:`, ownProperty(value, name), moved));
   return entries.length + added.length === 0 ? oldText : `{${joinEntries([...kept, ...added])}}`;
 }
 
-function rewriteArray(oldText: string, items: readonly unknown[]): string {
+function rewriteArray(oldText: string, items: readonly unknown[], moved: MovedNumbers): string {
   const entries = splitEntries(oldText);
   if (entries.length + items.length === 0) return oldText;
   const rewrittenEntries = items.map((item, index) => {
     const entry = entries[index];
-    return entry ? { ...entry, value: rewriteValue(entry.value, item) } : newEntry("", item);
+    return entry
+      ? { ...entry, value: rewriteValue(entry.value, item, moved) }
+      : newEntry("", item, moved);
   });
   if (rewrittenEntries.every(({ value }, i) => value === entries[i]?.value)) {
     return `[${joinEntries(rewrittenEntries)}]`;
   }
   // An item that has only moved to another index also keeps its original text.
+  // Raw values are compared by their text, so that `1` does not pass for a moved `1.0`.
+  const parse = holdsRaw(items) ? parseWithLiterals : parseExactly;
   const oldTextByJson = new Map(
-    entries.map(({ value }) => [toJson(parseExactly(value), "/data"), value]),
+    entries.map(({ value }) => [toJson(parse(value), "/data"), value]),
   );
   const finalEntries = rewrittenEntries.map((entry, index) =>
     entry.value === entries[index]?.value
@@ -136,8 +160,12 @@ function rewriteArray(oldText: string, items: readonly unknown[]): string {
   return `[${joinEntries(finalEntries)}]`;
 }
 
-function newEntry(head: string, value: unknown): Entry {
-  return { name: "", head, value: toJson(value, "/data")!, tail: "" };
+function newEntry(head: string, value: unknown, moved: MovedNumbers): Entry {
+  return { name: "", head, value: serialize(value, moved), tail: "" };
+}
+
+function serialize(value: unknown, moved: MovedNumbers): string {
+  return isRaw(value) ? value.rawJSON : toJson(withMovedNumbers(value, moved), "/data")!;
 }
 
 function joinEntries(entries: readonly Entry[]): string {

@@ -26,10 +26,6 @@ const PLAIN_ROW_WARNING =
   "Some lines look like plain data: they have no 'queue', and their 'body' is not an envelope. " +
   "Only the text of 'body' is imported, which workers cannot handle. To send data as messages, " +
   "use 'bq publish'.";
-const LISTING_WARNING =
-  "Some lines come from a listing such as 'bq dlq ls --json', not from an export. Their " +
-  "encrypted fields are masked or decrypted, and the messages will lose their ids and headers. " +
-  "To copy messages, use 'bq export'.";
 
 /** The findings about the lines that have been added so far. */
 export class ImportScan {
@@ -61,7 +57,6 @@ export class ImportScan {
       this.sample.push(message.toFoundMessage());
     }
     if (line.mayBePlainRow) this.#formatWarnings.add(PLAIN_ROW_WARNING);
-    if (line.isListing) this.#formatWarnings.add(LISTING_WARNING);
     if (line.uncountable) tally(this.#countByAttemptsProblem, line.uncountable);
     for (const note of notesOf(line, this.#bq.transport)) this.notes.add(note);
   }

@@ -105,7 +105,8 @@ export interface DropOptions extends WriterOptions {
 export interface EditOptions extends PlanRedriveOptions {
   /**
    * Returns the new payload. It is called during planning, and again during `apply`. Integers
-   * beyond 2^53 arrive as `bigint`.
+   * beyond 2^53 arrive as `bigint`. A fraction with more digits than a number holds arrives
+   * rounded, and gets its digits back if you leave it or only move it.
    */
   readonly change: (data: JsonObject, found: FoundMessage) => JsonObject | Promise<JsonObject>;
   /**

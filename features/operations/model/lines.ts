@@ -25,14 +25,15 @@ import { checkEnvelope } from "./check.ts";
 import { digest, ParsedMessage, type RawMessage } from "./message.ts";
 import { fromJsonForm, toJsonForm } from "./native.ts";
 
+/** The placeholder that the tools show instead of an encrypted value. */
+const MASK = "[encrypted]";
+
 /** A message parsed from a line of an import. */
 export interface ImportedLine extends RawMessage {
   /** The queue named in the line, not yet validated. */
   readonly queue: unknown;
   /** True for an export line, false for a plain envelope. */
   readonly exported: boolean;
-  /** True for a line of a listing such as `bq dlq ls --json`, which passes for an envelope. */
-  readonly isListing?: boolean;
   /** True if the line passes for an export line, but may be plain data with a `body` field. */
   readonly mayBePlainRow?: boolean;
   /** True if the broker was delaying the message when it was exported. False for a timer. */
@@ -107,12 +108,22 @@ export function readLine(
           "'payload' column",
       );
     }
+    if (!("meta" in line) && ["ref", "bytes", "deadLetter"].every((name) => name in line)) {
+      refuse(
+        "the entry comes from a listing such as 'bq dlq ls --json', which masks encrypted fields " +
+          "and has no envelope; import the output of 'bq export' instead",
+      );
+    }
     const fault = checkEnvelope(text, limits).find(({ level }) => level === "error");
     if (fault) refuse(`${fault.message} (${fault.rule})`);
     const queue = isObject(line["meta"]) ? line["meta"]["queue"] : undefined;
-    const isListing = !("meta" in line) &&
-      ["ref", "bytes", "deadLetter"].every((name) => name in line);
-    return { queue, exported: isExportLine, isListing, body: encodeUtf8(text), headers: {} };
+    if (holdsMask(line["data"])) {
+      refuse(
+        `the entry's data has the value '${MASK}', which is only a placeholder for an encrypted ` +
+          "value; import the output of 'bq export' instead",
+      );
+    }
+    return { queue, exported: isExportLine, body: encodeUtf8(text), headers: {} };
   }
   const headers = line["headers"] ?? {};
   if (!isObject(headers) || Object.values(headers).some((value) => typeof value !== "string")) {
@@ -147,6 +158,11 @@ export function readLine(
     wasDelayed: line["state"] === "delayed" && !isTimer,
     native,
   };
+}
+
+function holdsMask(value: unknown): boolean {
+  if (typeof value !== "object" || value === null) return value === MASK;
+  return Object.values(value).some(holdsMask);
 }
 
 /**

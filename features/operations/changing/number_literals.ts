@@ -1,0 +1,105 @@
+/**
+ * Helps an edit keep the _literal_ of a number, which is its text in the JSON.
+ *
+ * The tools pass literals as _raw_ values (`JSON.rawJSON`), which are written verbatim. A user's
+ * `change` sees parsed numbers instead, so a _long_ fraction, with more digits than a double holds,
+ * reaches it rounded. If `change` only moves such a number, the edit restores its digits.
+ *
+ * @module
+ */
+
+const RAW_JSON = JSON as unknown as {
+  rawJSON(text: string): unknown;
+  isRawJSON(value: unknown): boolean;
+};
+
+/** A double holds every decimal number with this many significant digits. */
+const EXACT_DIGITS = 15;
+
+/** The literals of long numbers that have moved, as raw values, by their rounded value. */
+export type MovedNumbers = ReadonlyMap<number, unknown>;
+
+export function isRaw(value: unknown): value is { readonly rawJSON: string } {
+  return RAW_JSON.isRawJSON(value);
+}
+
+/** Returns true if the value is raw, or contains a raw value. */
+export function holdsRaw(value: unknown): boolean {
+  return isRaw(value) || (isContainer(value) && Object.values(value).some(holdsRaw));
+}
+
+/** Parses JSON, with every number as a raw value. */
+export function parseWithLiterals(text: string): unknown {
+  return JSON.parse(
+    text,
+    (_, value, { source = "" }: { source?: string } = {}) =>
+      typeof value === "number" ? RAW_JSON.rawJSON(source) : value,
+  );
+}
+
+/** Returns `parsed`, the JSON form of `source`, with the raw values and long bigints put back. */
+export function withExactValues(parsed: unknown, source: unknown): unknown {
+  if (isRaw(source)) return source;
+  if (typeof source === "bigint" && typeof parsed === "number") {
+    return Number.isSafeInteger(parsed) ? parsed : source;
+  }
+  if (!isContainer(parsed)) return parsed;
+  return mapMembers(parsed, (member, name) => withExactValues(member, memberOf(source, name)));
+}
+
+/**
+ * Finds the long numbers of `oldText` that are no longer at their position in `value`. It omits a
+ * number if a different literal with the same rounded value has moved too.
+ */
+export function findMovedNumbers(oldText: string, value: unknown): MovedNumbers {
+  const moved = new Map<number, unknown>();
+  if (!/[\d.]{17}/.test(oldText)) return moved;
+  const literalByNumber = new Map<number, string | null>();
+  const visit = (old: unknown, current: unknown): void => {
+    if (isContainer(old)) {
+      for (const [name, member] of Object.entries(old)) visit(member, memberOf(current, name));
+    } else if (isRaw(old) && Number(old.rawJSON) !== current) {
+      const number = Number(old.rawJSON);
+      const isAmbiguous = literalByNumber.has(number) &&
+        literalByNumber.get(number) !== old.rawJSON;
+      literalByNumber.set(number, isAmbiguous ? null : old.rawJSON);
+    }
+  };
+  visit(parseWithLiterals(oldText), value);
+  for (const [number, literal] of literalByNumber) {
+    if (literal !== null && isLongFraction(literal)) moved.set(number, RAW_JSON.rawJSON(literal));
+  }
+  return moved;
+}
+
+/** Copies a value, with each moved number replaced by its literal. */
+export function withMovedNumbers(value: unknown, moved: MovedNumbers): unknown {
+  if (typeof value === "number") return moved.get(value) ?? value;
+  if (moved.size === 0 || !isContainer(value)) return value;
+  return mapMembers(value, (member) => withMovedNumbers(member, moved));
+}
+
+/** Integers do not count, because `change` gets the long ones as bigints. */
+function isLongFraction(literal: string): boolean {
+  const digits = literal.replace(/[eE].*|[-.]/g, "");
+  const significantDigits = /[1-9](?:\d*[1-9])?/.exec(digits)?.[0] ?? "";
+  return /[.eE]/.test(literal) && significantDigits.length > EXACT_DIGITS;
+}
+
+function isContainer(value: unknown): value is Record<string, unknown> {
+  return typeof value === "object" && value !== null && !isRaw(value);
+}
+
+function memberOf(value: unknown, name: string): unknown {
+  return isContainer(value) && Object.hasOwn(value, name) ? value[name] : undefined;
+}
+
+function mapMembers(
+  container: object,
+  transform: (member: unknown, name: string) => unknown,
+): unknown {
+  if (Array.isArray(container)) return container.map((item, index) => transform(item, `${index}`));
+  return Object.fromEntries(
+    Object.entries(container).map(([name, member]) => [name, transform(member, name)]),
+  );
+}

@@ -203,14 +203,13 @@ const DEFAULT_CHECKS: Readonly<Record<string, DefaultCheck>> = {
     },
   },
   "HandleOptions.bigint": {
-    value: "false",
+    value: "undefined",
     check: async ({ bq, transport, clock }) => {
       const seen: unknown[] = [];
       bq.handle(URN, (data) => void seen.push(data.n));
       transport.put("shop", envelope({ data: '{"n":9007199254740993}' }));
       await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-      // As a `number`, 2 ** 53 + 1 is rounded to 2 ** 53.
-      assert.deepEqual(seen, [9007199254740992]);
+      assert.deepEqual(seen, [9007199254740993n]);
     },
   },
   "SendOptions.timeoutMs": {

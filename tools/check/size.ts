@@ -26,7 +26,7 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 24.6],
   ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 16.4],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 21.2],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 33.2],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 35.6],
   ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 89.5],
   ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 87],
   ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 124.4],

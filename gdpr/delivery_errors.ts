@@ -22,6 +22,9 @@ import { redact } from "./redact.ts";
 const RECEIVED_VALUE =
   /( received |\(was )(?!(?:string|number|boolean|bigint|null|undefined|array|object)$).*/is;
 
+/** A shorter string, such as a country code, can equal a personal value by coincidence. */
+const MIN_IDENTIFYING_LENGTH = 8;
+
 /** Creates the function that removes one delivery's personal values from an error. */
 export function createErrorCleaner(
   marks: Marks,
@@ -40,7 +43,27 @@ export function createErrorCleaner(
     };
     return lastCleaned.error;
   };
-  return Object.assign(clean, { values: recall });
+  const isRepeatedIn = (value: unknown): boolean => {
+    const personalTexts = longTextsIn(recall(), false);
+    return [...longTextsIn(value, true)].some((text) => personalTexts.has(text));
+  };
+  return Object.assign(clean, { values: recall, isRepeatedIn });
+}
+
+/** Collects the strings in a value that are long enough to identify someone. */
+function longTextsIn(root: unknown, includeNames: boolean): Set<string> {
+  const texts = new Set<string>();
+  // The loop also visits the values that it adds.
+  const values = new Set([root]);
+  for (const value of values) {
+    if (typeof value === "string" && value.length >= MIN_IDENTIFYING_LENGTH) texts.add(value);
+    if (typeof value !== "object" || value === null) continue;
+    for (const [name, inner] of Object.entries(value)) {
+      values.add(inner);
+      if (includeNames && !Array.isArray(value)) values.add(name);
+    }
+  }
+  return texts;
 }
 
 /**

@@ -190,7 +190,12 @@ export function keysOf(value: MarkedValue): (string | number)[] {
 
 /** Returns a value's path, such as `addresses[0].line`. */
 export function pathOf(value: MarkedValue): string {
-  return keysOf(value).reduce<string>(
+  return formatKeys(keysOf(value));
+}
+
+/** Joins names and indexes into a path. */
+export function formatKeys(keys: readonly (string | number)[]): string {
+  return keys.reduce<string>(
     (path, key) => typeof key === "number" ? `${path}[${key}]` : memberPath(path, key),
     "",
   );

@@ -18,6 +18,7 @@
  * @module
  */
 
+export { allowUnencrypted } from "./allow_unencrypted.ts";
 export { AesGcmCipher, type AesKey, type Cipher, keyRing, type KeyRingOptions } from "./cipher.ts";
 export { DecryptError, InvalidKeySizeError, MalformedCiphertextError } from "../core/errors.ts";
 export { type MarkedSchema, type SensitivePath, sensitivePaths } from "./marked_values.ts";

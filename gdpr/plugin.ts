@@ -19,6 +19,7 @@ import { Once } from "../core/once.ts";
 import { BabelQueueError, DependencyError } from "../core/errors.ts";
 import { DEFAULT_LIMITS } from "../core/limits.ts";
 import { type HandlerContext, MessageContext } from "../runtime/api/context.ts";
+import { markRole, type MessageOrigin } from "../runtime/api/marks.ts";
 import type { MessageDefinition } from "../runtime/api/message.ts";
 import { markBuiltInMiddleware, type Plugin } from "../runtime/api/plugin.ts";
 import { repeatCheck } from "../runtime/api/repeated_plugins.ts";
@@ -30,15 +31,23 @@ import {
   type UnfollowedMark,
 } from "../features/schema/mark_faults.ts";
 import { toDependencyError } from "../runtime/delivery/outage.ts";
-import { fetchSchema, type SchemaProvider } from "../features/schema/provider.ts";
+import { builtInUrns, fetchSchema, type SchemaProvider } from "../features/schema/provider.ts";
 import { toProvider } from "../features/schema/standard.ts";
 import { REFERENCE_KEYWORDS } from "../features/schema/subschemas.ts";
 import { callable, checkOptions, flag } from "../internal/util/option_checks.ts";
 import type { Cipher } from "./cipher.ts";
 import { deepCopy } from "./copy.ts";
+import { isMarked } from "./definition_marks.ts";
 import { createErrorCleaner } from "./delivery_errors.ts";
+import { findHiddenFields, mayHideFields } from "./hidden_fields.ts";
 import { OutageAwareCipher } from "./key_service.ts";
-import { type MarkedSchema, markedValues, pathOf, refuseFaults } from "./marked_values.ts";
+import {
+  type MarkedSchema,
+  type MarkedValue,
+  markedValues,
+  pathOf,
+  refuseFaults,
+} from "./marked_values.ts";
 import { Marks } from "./places.ts";
 import {
   acceptClearCheck,
@@ -47,8 +56,12 @@ import {
   encryptFields,
   type UnprotectOptions,
 } from "./protect.ts";
+import { checkDelivery, checkPublish, type PluginEncryption } from "./refusals.ts";
 import { type GdprSetup, watchRepeat } from "./repeated.ts";
-import { IS_GDPR, UnusedMarks } from "./unused_marks.ts";
+import { hasUndeclaredShape } from "./shapes.ts";
+
+/** Maximum number of warnings about other SDKs for one URN. Related models can have thousands. */
+const MAX_FOREIGN_MARK_WARNINGS = 50;
 
 /** Options for {@linkcode gdpr}. `acceptClear` lets marked fields arrive unencrypted. */
 export interface GdprOptions<Schemas = SchemaProvider>
@@ -66,8 +79,7 @@ export interface GdprOptions<Schemas = SchemaProvider>
   readonly encrypt?: boolean;
   /**
    * Warns of marks that encrypt nothing, or whose fields other SDKs leave unencrypted or cannot
-   * decrypt, and of definitions that have marks but are missing from `schemas`. A URN is checked
-   * when a message uses it, and some checks report only its first problem.
+   * decrypt. A URN is checked when a message first uses it.
    *
    * @default {console.warn}
    */
@@ -81,7 +93,11 @@ export interface GdprOptions<Schemas = SchemaProvider>
  *
  * A retry or a dead letter carries the original bytes, so the fields stay encrypted. A message that
  * cannot be decrypted is retried or dead-lettered like any failure. Decrypted values are removed
- * from the errors of handlers and schemas. A mark that cannot be applied rejects the publish.
+ * from the errors of handlers and schemas.
+ *
+ * A publish is rejected if a mark cannot be applied, if its definition marks a field that `schemas`
+ * does not, or if it would send a field that the definition neither declares nor passes on to
+ * handlers. `allowUnencrypted` waives the last two.
  *
  * Register it last: the other plugins then see ciphertext in `handle`, and plaintext in `publish`.
  *
@@ -127,7 +143,7 @@ export interface GdprOptions<Schemas = SchemaProvider>
 export function gdpr(
   options: GdprOptions<SchemaProvider | readonly MessageDefinition<unknown, unknown>[]>,
 ): Plugin {
-  const schemaProvider = toProvider(options?.schemas);
+  const schemaProvider = toProvider(options?.schemas, true);
   const cipher = options?.cipher;
   if (typeof schemaProvider?.schemaFor !== "function" || typeof cipher?.encrypt !== "function") {
     throw new BabelQueueError(
@@ -150,27 +166,28 @@ export function gdpr(
   const marksBySchema = new WeakMap<MarkedSchema, Marks>();
   const warnOnce = new Once();
   const warn = (message: string): void => catchRejection("gdpr onWarning", onWarning(message));
-  const unusedMarks = new UnusedMarks(onWarning);
+  const listedUrns = builtInUrns(schemaProvider);
+  const knownUrns = listedUrns && new Set(listedUrns);
 
   /** Returns the marks of a URN's schema, if there is one, and warns once about their problems. */
   const loadMarks = async (urn: string): Promise<Marks | undefined> => {
     const schema = await fetchSchema(schemaProvider, urn);
     if (schema === undefined) return undefined;
-    // A definition's schema library may drop marks when it exports a JSON Schema.
-    unusedMarks.warnIfExportLostMarks(urn, schema);
     if (!marksBySchema.has(schema)) marksBySchema.set(schema, new Marks(schema));
     const marks = marksBySchema.get(schema)!;
     if ((marks.root || marks.faults.length > 0) && warnOnce.first(`schema ${urn}`)) {
       for (const { text } of marks.faults) warn(`In the schema of '${urn}', ${text}`);
-      for (const mark of foreignMarks(marks.graph)) warn(foreignMarkWarning(urn, mark));
+      for (const mark of foreignMarks(marks.graph).slice(0, MAX_FOREIGN_MARK_WARNINGS)) {
+        warn(foreignMarkWarning(urn, mark));
+      }
     }
     return marks;
   };
 
-  /** Reports marked fields that arrived unencrypted (`clear`), and integers that lost precision. */
-  const reportDecryption = (
+  /** Reports marked fields that arrived unencrypted. */
+  const reportClearFields = (
     ctx: MessageContext,
-    { clear, wasRounded: rounded }: DecryptionResult,
+    { clear }: DecryptionResult,
   ): void => {
     const { queue, urn, messageId, attempt } = ctx;
     const subject = { queue, urn, messageId, attempt };
@@ -183,11 +200,6 @@ export function gdpr(
         path: pathOf(clear[0]!),
         ...subject,
       });
-    }
-    if (rounded && warnOnce.first(`rounded ${urn}`)) {
-      const message = "an encrypted field contains integers beyond 2^53, which were rounded; " +
-        "set the handler option 'bigint' to keep them exact";
-      ctx.emit({ level: "warn", type: "warning", code: "inexactIntegers", message, subject });
     }
   };
 
@@ -202,8 +214,13 @@ export function gdpr(
     if (misspeltMark) {
       throw new DependencyError(`Cannot decrypt '${ctx.urn}': in its schema, ${misspeltMark.text}`);
     }
-    if (marks?.root === undefined) unusedMarks.warnIfHandlerGetsCiphertext(ctx);
-    if (marks?.root === undefined || !isObject(ctx.data)) return await next();
+    const checkDecrypted = (data: unknown): Promise<void> | undefined =>
+      checkDelivery({ urn: ctx.urn, origin: originOf(ctx), plugin, marks, readData: () => data });
+    if (marks?.root === undefined || !isObject(ctx.data)) {
+      const pendingCheck = checkDecrypted(ctx.data);
+      if (pendingCheck) await pendingCheck;
+      return await next();
+    }
     // The command-line tool also calls this middleware, with a minimal context and no worker.
     const workerCtx = ctx instanceof MessageContext ? ctx : undefined;
     // Decrypt a copy, so that `ctx.envelope.data` stays encrypted.
@@ -214,7 +231,7 @@ export function gdpr(
       bigint: workerCtx?.bigint,
     });
     if (decryption.values.length > 0) {
-      if (workerCtx !== undefined) reportDecryption(workerCtx, decryption);
+      if (workerCtx !== undefined) reportClearFields(workerCtx, decryption);
       const hasDecrypted = decryption.values.length > decryption.clear.length;
       // The keys for concurrency and rate limits were computed from the encrypted payload. Warn if
       // the plaintext gives other keys.
@@ -225,6 +242,8 @@ export function gdpr(
         createErrorCleaner(marks, decryption),
       );
     }
+    const pendingCheck = checkDecrypted(data);
+    if (pendingCheck) await pendingCheck;
     const runState = workerCtx?.["~run"] as { call?: object; plaintext?: object } | undefined;
     if (runState?.call === undefined) return await next(data);
     // `runState.call` is set for a batch handler, which may modify its data and then throw. The
@@ -234,18 +253,33 @@ export function gdpr(
   };
 
   const publish: NonNullable<Plugin["publish"]> = async (message, next) => {
-    const marks = await loadMarks(message.urn);
-    if (marks === undefined) unusedMarks.warnIfDefinitionHasMarks(message);
-    else refuseFaults(marks.faults, `publish '${message.urn}'`);
-    if (marks?.root === undefined) return await next();
-    const data = deepCopy(message.data);
-    await encryptFields(
-      data,
-      marks,
-      outageAwareCipher.forMessage(),
-      (field) => unusedMarks.warnIfShapeHidesMark(message.urn, field, marks),
-    );
+    const { urn } = message;
+    const marks = await loadMarks(urn);
+    if (marks !== undefined) refuseFaults(marks.faults, `publish '${urn}'`);
+    const data = marks?.root && deepCopy(message.data);
+    const escapedFields: MarkedValue[] = [];
+    const fields = markedValues(marks?.root, data, false, (field) => {
+      if (hasUndeclaredShape(field, marks!.graph)) escapedFields.push(field);
+    });
+    const readData = (): unknown => message.data;
+    await checkPublish({ urn, origin: originOf(message), plugin, marks, readData }, escapedFields);
+    if (data === undefined) return await next();
+    await encryptFields(fields, outageAwareCipher.forMessage());
     return await next({ data });
+  };
+
+  const plugin: PluginEncryption = {
+    encrypts: encrypt,
+    mayKnow: (urn) => knownUrns?.has(urn) ?? true,
+    isMarked,
+    mayHideFields,
+    findHiddenFields,
+    loadMarks,
+    checkPublish: async (urn, data, origin) =>
+      await checkPublish(
+        { urn, origin, plugin, marks: await loadMarks(urn), readData: () => data },
+        [],
+      ),
   };
 
   const setup: GdprSetup = {
@@ -256,11 +290,10 @@ export function gdpr(
 
   return {
     name: "gdpr",
-    // Lets other `gdpr` plugins recognize this one. Spread, because `Plugin` has no such key.
-    ...{ [IS_GDPR]: true },
-    // If a client gets this plugin twice, `watchRepeat` compares the two setups, and warns if they
-    // protect the same field with the same key.
-    ...repeatCheck({ factory: "gdpr", setup, watch: watchRepeat }),
+    ...markRole({ encryption: plugin }),
+    // If a client gets this plugin twice, `watchRepeat` compares the two setups, and refuses to
+    // encrypt a field twice with the same key.
+    ...repeatCheck({ factory: "gdpr", setup, watch: watchRepeat, refuses: true }),
     ...(encrypt && { publish }),
     // `markBuiltInMiddleware` tells the worker that this is the library's code, and not the user's.
     handle: markBuiltInMiddleware((ctx, next) =>
@@ -270,6 +303,10 @@ export function gdpr(
       })
     ),
   };
+}
+
+function originOf(message: object): MessageOrigin | undefined {
+  return (message as { readonly "~origin"?: MessageOrigin })["~origin"];
 }
 
 /** Explains why other SDKs mishandle a mark, and how to fix it. Contract: C257, C267, C268. */

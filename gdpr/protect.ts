@@ -106,23 +106,12 @@ export async function protect(
   const marks = new Marks(parseSchema(schema, "a payload"));
   refuseFaults(marks.faults, "encrypt a payload");
   checkNesting(data);
-  await encryptFields(data, marks, cipher);
+  await encryptFields(markedValues(marks.root, data), cipher);
 }
 
-/**
- * Encrypts the marked fields of `data`, in place. `onUnmarked` is called for each field that could
- * contain marked values, but has none.
- */
-export async function encryptFields(
-  data: unknown,
-  marks: Marks,
-  cipher: Cipher,
-  onUnmarked?: (member: MarkedValue) => void,
-): Promise<void> {
-  await replaceAll(
-    markedValues(marks.root, data, false, onUnmarked),
-    (field) => encryptField(field, cipher),
-  );
+/** Replaces the values of `fields` with their ciphertexts. If one fails, none is changed. */
+export function encryptFields(fields: readonly MarkedValue[], cipher: Cipher): Promise<void> {
+  return replaceAll(fields, (field) => encryptField(field, cipher));
 }
 
 async function encryptField(field: MarkedValue, cipher: Cipher): Promise<string> {
@@ -170,8 +159,6 @@ export interface DecryptionResult {
   readonly clear: readonly MarkedValue[];
   /** Returns the plaintext values for redaction, even if a handler has since changed its data. */
   readonly getPlaintexts: () => unknown[];
-  /** True if an integer beyond 2^53 was rounded. */
-  readonly wasRounded: boolean;
 }
 
 /** Decrypts the marked fields of `data`, in place. `limits` apply to all plaintexts together. */
@@ -189,11 +176,9 @@ export async function decryptFields(
   const fields = markedValues(marks.root, data, true);
   const decryptedJson = new Map<MarkedValue, string>();
   const checkLimits = createLimitCheck(limits);
-  let wasRounded = false;
   const parse = (json: string): unknown => {
     // The quick test looks for delimiters around a number, so the brackets let it find a bare one.
     if (!mayHoldLongInteger(`[${json}]`) || !holdsLongInteger(json)) return JSON.parse(json);
-    wasRounded ||= bigint === false;
     return bigint === false ? JSON.parse(json) : parseExactly(json, bigint === undefined);
   };
   await replaceAll(
@@ -230,7 +215,7 @@ export async function decryptFields(
   // far less memory than a copy. Clear values have no such text, and must be copied.
   const clearCopies = clearFields.map((value) => structuredClone(readField(value)));
   const recall = (): unknown[] => [...clearCopies, ...Array.from(decryptedJson.values(), parse)];
-  return { values: outermostFields, clear: clearFields, getPlaintexts: recall, wasRounded };
+  return { values: outermostFields, clear: clearFields, getPlaintexts: recall };
 }
 
 /**

@@ -1,12 +1,12 @@
 /**
- * Warns when a client has two `gdpr` plugins that protect the same field with the same key. Two
+ * Detects two `gdpr` plugins on one client that protect the same field with the same key. Two
  * plugins are fine if they protect different fields, or add two layers with different keys.
  *
  * @module
  */
 
-import { DecryptError } from "../core/errors.ts";
-import { isInstanceOf } from "../core/thrown.ts";
+import { BabelQueueError, DecryptError } from "../core/errors.ts";
+import { codeOf, isInstanceOf } from "../core/thrown.ts";
 import { markBuiltInMiddleware } from "../runtime/api/plugin.ts";
 import type { ReportHarm, Watcher } from "../runtime/api/repeated_plugins.ts";
 import type { Cipher } from "./cipher.ts";
@@ -20,7 +20,7 @@ export interface GdprSetup {
   findMarkedValues(urn: string, data: unknown): Promise<readonly MarkedValue[]>;
 }
 
-/** Returns hooks that call `report` on a second encryption, or when a second decryption fails. */
+/** Returns hooks that refuse a second encryption, and call `report` if a second decryption fails. */
 export function watchRepeat(
   setup: GdprSetup,
   earlier: readonly GdprSetup[],
@@ -30,20 +30,20 @@ export function watchRepeat(
   const isAlreadyDecrypted = createOverlapTest(setup, earlier);
   const publish: Watcher["publish"] = async ({ urn, data }, next) => {
     if (await isAlreadyEncrypted(urn, data)) {
-      report(
-        `'${urn}' is encrypted twice. A worker with only one gdpr() plugin decrypts it once, ` +
-          "and passes ciphertext to the handler",
+      throw new BabelQueueError(
+        "invalid_option",
+        `Cannot publish '${urn}': gdpr() was added to this client twice, so a field would be ` +
+          "encrypted twice with one key. This can happen when Next.js or hot reloading runs a " +
+          "module more than once. Add the plugin only once, in the function that creates the client",
       );
     }
     return await next();
   };
   const handle = markBuiltInMiddleware((ctx, next) =>
     next().catch(async (error) => {
-      if (
-        isInstanceOf(error, DecryptError) && await isAlreadyDecrypted(ctx.urn, ctx.envelope.data)
-      ) {
-        report(`the second decryption of '${ctx.urn}' failed`);
-      }
+      const isRepeat = isInstanceOf(error, DecryptError) &&
+        await isAlreadyDecrypted(ctx.urn, ctx.envelope.data).catch(() => false);
+      if (isRepeat) report(`the second decryption of '${ctx.urn}' failed`);
       throw error;
     })
   );
@@ -60,7 +60,8 @@ function createOverlapTest(
 ): (urn: string, data: unknown) => Promise<boolean> {
   // The cipher may call a key service that has a quota, so it is tried only once for each URN.
   const resultsByUrn = new Map<string, Promise<boolean>>();
-  const checkOverlap = async (urn: string, data: unknown): Promise<boolean> => {
+  return async (urn, data) => {
+    if (others.length === 0 || await resultsByUrn.get(urn) === false) return false;
     const otherValues = await Promise.all(others.map((other) => other.findMarkedValues(urn, data)));
     const otherPaths = new Set(otherValues.flat().map(pathOf));
     const sharedValue = (await setup.findMarkedValues(urn, data)).find((value) =>
@@ -68,19 +69,23 @@ function createOverlapTest(
     );
     const ciphertext = sharedValue && readField(sharedValue);
     if (typeof ciphertext !== "string") return false;
-    if (!resultsByUrn.has(urn)) resultsByUrn.set(urn, canDecrypt(setup.cipher, ciphertext));
+    if (!resultsByUrn.has(urn)) {
+      const result = canDecrypt(setup.cipher, ciphertext);
+      resultsByUrn.set(urn, result);
+      result.catch(() => resultsByUrn.delete(urn));
+    }
     return await resultsByUrn.get(urn)!;
   };
-  // Ignore a failing schema provider here, because the plugin itself reports it.
-  return (urn, data) => resultsByUrn.get(urn) ?? checkOverlap(urn, data).catch(() => false);
 }
 
+/** Rejects during an outage of the key service, which says nothing about the key. */
 async function canDecrypt(cipher: Cipher, ciphertext: string): Promise<boolean> {
   try {
     // A cipher without authentication accepts a wrong key, but its output is then not valid JSON.
     JSON.parse(new TextDecoder().decode(await cipher.decrypt(ciphertext)));
     return true;
-  } catch {
+  } catch (error) {
+    if (codeOf(error) === "dependency") throw error;
     return false;
   }
 }

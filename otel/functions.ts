@@ -162,18 +162,20 @@ function truncateError(error: Error): Error {
  *
  * @param shouldDiscard Called after `run`. If it returns true, the span is never ended, so it is
  *   never exported.
+ * @param redact Removes personal data from the error that is recorded. The original is rethrown.
  */
 export async function runAndEndSpan<T>(
   conventions: Conventions,
   span: Span,
   run: () => Promise<T>,
   shouldDiscard?: () => boolean,
+  redact?: (error: unknown) => unknown,
 ): Promise<T> {
   try {
     return await run();
   } catch (error) {
     if (isDeferred(error)) span.setAttribute("messaging.babelqueue.deferred", true);
-    else recordFailure(conventions, span, error);
+    else recordFailure(conventions, span, redact ? redact(error) : error);
     throw error;
   } finally {
     if (!shouldDiscard?.()) span.end();

@@ -17,7 +17,7 @@
 
 import { systemClock } from "../core/clock.ts";
 import { SCHEMA_VERSION } from "../core/contract.ts";
-import { type HandlerContext, MessageContext } from "../runtime/api/context.ts";
+import { type HandlerContext, isWorkerContext, MessageContext } from "../runtime/api/context.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
 import {
   markBuiltInMiddleware,
@@ -326,5 +326,8 @@ async function handleInSpan(
   }
   const span = tracer.startSpan(name, options, parentContext);
   handlerSpans?.record(ctx, span);
-  await runAndEndSpan(conventions, span, () => within(withSpan(parentContext, span), next));
+  const runInSpan = (): Promise<void> => within(withSpan(parentContext, span), next);
+  // Under a user's middleware, an inner middleware's error has not been redacted yet.
+  const redact = (error: unknown): unknown => isWorkerContext(ctx) ? ctx.redactError(error) : error;
+  await runAndEndSpan(conventions, span, runInSpan, undefined, redact);
 }

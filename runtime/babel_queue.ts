@@ -49,7 +49,7 @@ import { addPlugin, type HandlerRunner } from "./delivery/handler.ts";
 import type { Health } from "./api/health.ts";
 import type { ClientInternals } from "./api/internals.ts";
 import { countQueue, type InspectionDeps, peekQueue } from "./inspect.ts";
-import { type MessageDefinition, queueOf } from "./api/message.ts";
+import { isDefinition, type MessageDefinition, queueOf } from "./api/message.ts";
 import {
   type BabelQueueOptions,
   checkRetryOptions,
@@ -236,7 +236,7 @@ export class BabelQueue implements AsyncDisposable {
       countWaiting: async (name) => (await countQueue(this.#inspection, name)).ready,
       supportsFairOption: (name) => obstacleToFairness(transport, name) === undefined,
       runner: this.#handlerRunner,
-    });
+    }, transport.name);
   }
 
   /**
@@ -549,6 +549,11 @@ export class BabelQueue implements AsyncDisposable {
   /** Registers a handler, and warns if its retry delay gets capped or its queue is not consumed. */
   #addHandler(...args: Parameters<Router["add"]>): void {
     if (this.#closePromise) throw closedError("add a handler", "the client is closed");
+    const [handled, , options] = args;
+    const definition = isDefinition(handled) ? handled : undefined;
+    // The router refuses a message that is neither a URN nor a definition.
+    const handledUrn = definition?.urn ?? handled as string;
+    this.#pool.assertCanAdd({ urn: handledUrn, definition, queue: options?.queue });
     const { urn, retry: { baseMs = 0, maxMs: handlerMaxMs } = {} } = this.#router.add(...args);
     const { maxMs: clientMaxMs } = this.#options.retry;
     if (handlerMaxMs === undefined && clientMaxMs > 0 && baseMs > clientMaxMs) {
@@ -557,9 +562,9 @@ export class BabelQueue implements AsyncDisposable {
         "give the handler its own retry.maxMs (0 means no cap)";
       this.#hub.emit({ level: "warn", type: "warning", code: "delayCut", message });
     }
-    // `args` is `[message, handler, options, …]`. If the options or the definition name a queue, a
-    // `run` that is already in progress might not be consuming that queue.
-    if ((args[2].queue ?? queueOf(args[0])) !== undefined) this.#pool.warnOfUnreadQueues();
+    // If the options or the definition name a queue, a `run` that is already in progress might not
+    // be consuming that queue.
+    if ((options.queue ?? queueOf(handled)) !== undefined) this.#pool.warnOfUnreadQueues();
   }
 
   /**
@@ -604,7 +609,7 @@ export class BabelQueue implements AsyncDisposable {
     }
     normalized.attach?.({ transport: this.transport.name, emit });
     // Adding a built-in plugin twice can do harm, as when `gdpr` encrypts a field twice. A repeated
-    // plugin therefore gets an extra plugin in front of it, which warns if the harm occurs.
+    // plugin therefore gets an extra plugin in front of it, which detects the harm.
     const duplicateWatcher = registerPlugin(normalized, this.#addedPlugins, emit);
     if (duplicateWatcher !== undefined) this.use(duplicateWatcher);
     addPlugin(this.#handlerRunner, normalized, this.internals);

@@ -7,6 +7,7 @@
 
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { type Application, loadApplication } from "../setup/application.ts";
+import { rehearsePublish } from "../setup/dry_run.ts";
 import { durationMs, examples, instant, repeated } from "../terminal/arguments.ts";
 import { parseNameValue, readJsonArgument } from "../files/data_changes.ts";
 import { UsageError } from "../terminal/exit.ts";
@@ -56,6 +57,7 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       const application = await loadApplication(session);
       await application.check(urn, data);
       if (dryRun) {
+        await rehearsePublish(application, urn, data);
         // Encrypt and discard the result, so that a dry run also reports encryption errors.
         await application.withStoredLiterals(await application.encrypt(urn, data), exactData);
         if (out.json) return out.jsonLine({ urn, dryRun });
@@ -70,7 +72,7 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       if (key !== undefined && !bq.transport.capabilities.keys) {
         out.problem("warning", "this broker does not support keys, so --key is ignored");
       }
-      // Prefer the definition (the URN with its schema). The `gdpr` plugin can then warn if the
+      // Prefer the definition (the URN with its schema). The `gdpr` plugin can then refuse it if the
       // definition marks fields for encryption but is missing from the plugin's `schemas` option.
       const definitionOrUrn = application.definitionOf(urn) ?? urn;
       // No abort signal: if Ctrl-C cut the wait for the broker short, the outcome would be unknown.

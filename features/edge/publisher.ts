@@ -18,7 +18,7 @@ import { sleep } from "../../internal/util/timeouts.ts";
 import { EventHub } from "../../runtime/api/events.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { BabelQueueOptions } from "../../runtime/api/options.ts";
-import { isBuiltInObserver, type Plugin, toPlugin } from "../../runtime/api/plugin.ts";
+import { isBuiltInObserver, MARK_ROLE, type Plugin, toPlugin } from "../../runtime/api/plugin.ts";
 import { type AddedPlugins, registerPlugin } from "../../runtime/api/repeated_plugins.ts";
 import type {
   PublishItem,
@@ -144,11 +144,11 @@ export class BabelPublisher implements AsyncDisposable {
    */
   use(plugin: Plugin): this {
     const hooks = toPlugin(plugin);
-    if (!hooks.check && !hooks.publish && !hooks.event) {
+    if (!hooks.check && !hooks.publish && !hooks.event && !(MARK_ROLE in hooks)) {
       refuseOption("plugin", hooks.name, "a plugin with a 'check', 'publish' or 'event' hook");
     }
     hooks.attach?.({ transport: this.#transportName, emit: (event) => this.#hub.emit(event) });
-    // Adding a built-in plugin twice can do harm. The watcher is a plugin that warns if it does.
+    // Adding a built-in plugin twice can do harm. The watcher is a plugin that detects it.
     const watcher = registerPlugin(hooks, this.#plugins, (event) => this.#hub.emit(event));
     if (watcher !== undefined) this.#publisher.use(watcher);
     if (hooks.event) {

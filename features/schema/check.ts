@@ -5,7 +5,9 @@
  */
 
 import { InvalidPayloadError } from "../../core/errors.ts";
+import { containsMark } from "../../runtime/api/marks.ts";
 import { type JsonSchema, validateSchema } from "./json_schema.ts";
+import { hasMarks } from "./marks.ts";
 import { fetchSchema, type SchemaProvider } from "./provider.ts";
 import { uncheckedWarning } from "./unchecked.ts";
 
@@ -14,9 +16,12 @@ const MAX_WARNINGS = 1_000;
 
 /** Validates payloads, and warns once per schema about rules that the validator ignores. */
 export class Checker {
+  /** The URNs whose latest schema marks a field for encryption. */
+  readonly markedUrns: Set<string> = new Set();
   readonly #provider: SchemaProvider;
   readonly #warn: (message: string) => void;
-  readonly #inspectedSchemas: WeakSet<JsonSchema> = new WeakSet();
+  /** The schemas that were inspected, and whether each has a mark. */
+  readonly #inspectedSchemas: WeakMap<JsonSchema, boolean> = new WeakMap();
   /** Deduplicates by text too, because a provider may return a new schema object on each call. */
   readonly #issuedWarnings: Set<string> = new Set();
 
@@ -28,10 +33,18 @@ export class Checker {
     this.#warn = warn;
   }
 
-  /** Warns if the schema has rules that the validator ignores. Never repeats a warning. */
+  /** Updates `markedUrns`, and warns once if the schema has rules that the validator ignores. */
   inspect(urn: string, schema: JsonSchema): void {
-    if (this.#inspectedSchemas.has(schema)) return;
-    this.#inspectedSchemas.add(schema);
+    if (!this.#inspectedSchemas.has(schema)) {
+      // The quick search also finds marks in unused definitions, which `hasMarks` ignores.
+      this.#inspectedSchemas.set(schema, containsMark(schema) && hasMarks(schema));
+      this.#warnOfUncheckedRules(urn, schema);
+    }
+    if (this.#inspectedSchemas.get(schema)) this.markedUrns.add(urn);
+    else this.markedUrns.delete(urn);
+  }
+
+  #warnOfUncheckedRules(urn: string, schema: JsonSchema): void {
     const warning = uncheckedWarning(schema, `'${urn}'`);
     if (
       warning === undefined || this.#issuedWarnings.has(warning) ||
@@ -46,7 +59,10 @@ export class Checker {
   /** Returns the first violation, or `null` if the data is valid or the URN has no schema. */
   async check(urn: string, data: unknown): Promise<string | null> {
     const schema = await fetchSchema(this.#provider, urn);
-    if (schema === undefined) return null;
+    if (schema === undefined) {
+      this.markedUrns.delete(urn);
+      return null;
+    }
     this.inspect(urn, schema);
     return validateSchema(schema, data);
   }

@@ -7,9 +7,9 @@
  * - The _strict_ export throws for anything that JSON Schema cannot express, such as a date.
  * - The _lenient_ export omits such parts, and can find more marks.
  *
- * If the strict export succeeds, it decides what is encrypted, because workers on release 0.10 know
- * only its marks and would mistake the ciphertext of any other field for the value. Marks that only
- * the lenient export finds are then reported as a warning. If it fails, the lenient export is used.
+ * If the strict export fails, the lenient export is used. If it succeeds, it decides what is
+ * encrypted, because running workers know only its marks and would mistake the ciphertext of any
+ * other field for the value. A mark that only the lenient export finds is then reported as a _loss_.
  *
  * @module
  */
@@ -17,18 +17,18 @@
 import { orUndefined } from "../../core/thrown.ts";
 import type { StandardSchema } from "../../runtime/api/message.ts";
 import { isObject, type JsonSchema } from "./json_schema.ts";
-import { hasMarks, MarkGraph, markOf } from "./marks.ts";
+import { hasMarks, MARK, MarkGraph, markOf } from "./marks.ts";
 import { checkOpaqueTypes } from "./opaque_types.ts";
 import { type Converter, marksToCarry, TARGET_DRAFT, withMarks } from "./piped_marks.ts";
-import { containsMark, exportValibot, withPipeMarks } from "./valibot_export.ts";
-import { exportZod, isZodThatDropsMarks } from "./zod_export.ts";
+import { exportValibot, withPipeMarks } from "./valibot_export.ts";
+import { exportZod, findObjectMarkedByMeta, isZodThatDropsMarks } from "./zod_export.ts";
 
 export interface LibraryExport {
   /** The library's export of the schema's input, plus the marks found on its output. */
   readonly exported: unknown;
   /** The lenient export, if it marks no further fields. Other SDKs may find more of its marks. */
   readonly equivalent?: JsonSchema | undefined;
-  /** Warning text that describes the marks that encrypt nothing, and how to fix them. */
+  /** Describes the marks that get lost, and how to fix them. */
   readonly loss?: string | undefined;
 }
 
@@ -40,7 +40,7 @@ const MISSING_CONVERTER_ADVICE: ReadonlyMap<string, string> = new Map([
   ],
 ]);
 
-const OLD_ZOD_WARNING: string =
+const OLD_ZOD_LOSS: string =
   "a sensitive field may stay unencrypted, because zod 4.2 drops an encryption mark " +
   "that is followed by a check, such as .max(). Update to zod 4.3 or later";
 
@@ -58,30 +58,43 @@ export function exportWithMarks(schema: StandardSchema): LibraryExport {
     throw new Error(`${vendor} does not provide a Standard JSON Schema converter${advice}`);
   }
   if (!hasLenientExport(vendor)) return { exported: exportStrictly(converter, vendor) };
-  const oldZodWarning = isZodThatDropsMarks(schema) ? OLD_ZOD_WARNING : undefined;
   const strictSchema = orUndefined(() => exportStrictly(converter, vendor));
   if (!isObject(strictSchema)) {
-    return { exported: exportLeniently(converter, vendor, checkOpaqueTypes), loss: oldZodWarning };
+    const exported = exportLeniently(converter, vendor, checkOpaqueTypes);
+    return { exported, loss: describeZodLoss(schema, exported) };
   }
   const lenientSchema = orUndefined(() => exportLeniently(converter, vendor, checkOpaqueTypes));
   const lostPaths = markedPaths(lenientSchema ?? {}, markedPaths(strictSchema));
-  return lostPaths.size === 0
-    ? { exported: strictSchema, equivalent: lenientSchema, loss: oldZodWarning }
-    : { exported: strictSchema, loss: oldZodWarning ?? describeLostMarks(lostPaths, vendor) };
+  const loss = describeZodLoss(schema, strictSchema) ??
+    (lostPaths.size === 0 ? undefined : describeLostMarks(lostPaths, vendor));
+  return { exported: strictSchema, equivalent: lenientSchema, loss };
 }
 
-/** Returns true if a schema is known to have a mark, even if its export fails. Never throws. */
-export function isMarked(schema: StandardSchema): boolean {
-  return orUndefined(() => {
-    const { vendor } = schema["~standard"];
-    const converter = converterOf(schema);
-    if (converter === undefined) return vendor === "valibot" && containsMark(schema);
-    // Skip `checkOpaqueTypes`, because a rejected type would hide the marks that were found.
-    const exported = hasLenientExport(vendor)
-      ? exportLeniently(converter, vendor, (input) => input)
-      : exportStrictly(converter, vendor);
-    return isObject(exported) && hasMarks(exported);
-  }) ?? false;
+/**
+ * Exports a schema in order to search it for marks and fields. It refuses nothing, and returns
+ * `undefined` if the schema has no export.
+ */
+export function exportForSearch(schema: StandardSchema): JsonSchema | undefined {
+  const { vendor } = schema["~standard"];
+  const converter = converterOf(schema);
+  if (converter === undefined) return undefined;
+  // Skip `checkOpaqueTypes`, because a rejected type would hide the marks that were found.
+  const lenientSchema = hasLenientExport(vendor)
+    ? orUndefined(() => exportLeniently(converter, vendor, (input) => input))
+    : undefined;
+  const exported = lenientSchema ?? orUndefined(() => exportStrictly(converter, vendor));
+  return isObject(exported) ? exported : undefined;
+}
+
+/** Describes how zod itself may drop a mark of this schema, before any export can see it. */
+function describeZodLoss(schema: StandardSchema, exported: JsonSchema): string | undefined {
+  if (schema["~standard"].vendor !== "zod") return undefined;
+  if (isZodThatDropsMarks(schema)) return OLD_ZOD_LOSS;
+  const path = hasMarks(exported) ? findObjectMarkedByMeta(converterOf(schema)!) : undefined;
+  if (path === undefined) return undefined;
+  return `${path === "" ? "an object" : `the object at '${path}'`} is marked with .meta(), which ` +
+    "methods such as .extend() and .partial() drop, so its variants would stay unencrypted. " +
+    `Write .check(z.meta({ "${MARK}": true })) instead, which encrypts in the same way`;
 }
 
 function converterOf(schema: StandardSchema): Converter | undefined {

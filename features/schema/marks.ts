@@ -5,12 +5,12 @@
  * @module
  */
 
+import { MARK } from "../../runtime/api/marks.ts";
 import type { JsonSchema } from "./json_schema.ts";
 import { References } from "./references.ts";
 import { extendPath, REFERENCE_KEYWORDS, type Subschema, subschemasOf } from "./subschemas.ts";
 
-/** The keyword that marks personal data. */
-export const MARK = "x-gdpr-sensitive";
+export { MARK };
 
 /**
  * Reads a schema's own mark, which is `true` or a non-empty category name. Contract: C255.

@@ -11,7 +11,10 @@ import { MARK, MarkGraph, markOf } from "./marks.ts";
 import { mapSubschemas, subschemasOf } from "./subschemas.ts";
 
 /** Six zod models that all refer to each other stay below this count, and seven exceed it. */
-const LARGE_SUBSCHEMA_COUNT = 250_000;
+const MAX_SUBSCHEMAS = 250_000;
+
+/** Ends the inlining of a schema that has reached `MAX_SUBSCHEMAS`. */
+class TooLargeError extends Error {}
 
 /**
  * Inlines references, and puts marks where other SDKs find them.
@@ -19,17 +22,26 @@ const LARGE_SUBSCHEMA_COUNT = 250_000;
  * A recursive reference cannot be inlined. If its target leads to no mark, it becomes `{}`, which
  * accepts any value. Otherwise it stays a reference, into the result's `definitions`.
  *
- * @param onLarge Called once, during the work, if the result grows very large. A reference is
- *   inlined once for every route to it, so models that refer to each other can take minutes.
+ * @returns `undefined` if the result would be too large. A reference is inlined once for every
+ *   route to it, so models that refer to each other could take minutes.
  */
-export function simplifySchema(exported: JsonSchema, onLarge?: () => void): JsonSchema {
+export function simplifySchema(exported: JsonSchema): JsonSchema | undefined {
+  try {
+    return inlineReferences(exported);
+  } catch (error) {
+    if (error instanceof TooLargeError) return undefined;
+    throw error;
+  }
+}
+
+function inlineReferences(exported: JsonSchema): JsonSchema {
   const graph = new MarkGraph(exported);
   const recursiveNames = new Map<JsonSchema, string>();
   let subschemaCount = 0;
 
   /** @param openTargets The reference targets being inlined. A repeat means recursion. */
   const simplify = (original: JsonSchema, openTargets: readonly JsonSchema[]): JsonSchema => {
-    if (++subschemaCount === LARGE_SUBSCHEMA_COUNT) onLarge?.();
+    if (++subschemaCount === MAX_SUBSCHEMAS) throw new TooLargeError();
     const { definitions: _definitions, $defs: _defs, ...withoutDefs } = original;
     const { $ref: reference, ...withoutRef } = withoutDefs;
     const targets = typeof reference === "string"

@@ -6,6 +6,7 @@
 
 import { InvalidPayloadError } from "../../core/errors.ts";
 import { catchRejection, messageOf } from "../../core/thrown.ts";
+import { markRole } from "../../runtime/api/marks.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import { markBuiltInMiddleware, type Plugin } from "../../runtime/api/plugin.ts";
 import { callable, checkOptions } from "../../internal/util/option_checks.ts";
@@ -23,6 +24,9 @@ import { toProvider } from "./standard.ts";
  * Publishing invalid data rejects with {@linkcode InvalidPayloadError}. A delivery with invalid
  * data is retried or dead-lettered like any other failure. If the provider itself fails, the worker
  * backs off without using up an attempt.
+ *
+ * If a schema marks a field with `x-gdpr-sensitive`, the client also needs the plugin `gdpr` or
+ * `allowUnencrypted` for that URN.
  *
  * @param schemas A provider, or definitions whose schemas can be exported as JSON Schema.
  * @param options Where to send warnings.
@@ -66,7 +70,7 @@ export function schema(
   const checker = new Checker(provider, warn);
   // Warn at startup rather than at the first message. `builtInUrns` lists the URNs of built-in providers
   // only, whose `schemaFor` is synchronous.
-  for (const urn of builtInUrns(provider)) {
+  for (const urn of builtInUrns(provider) ?? []) {
     try {
       checker.inspect(urn, provider.schemaFor(urn) as JsonSchema);
     } catch (error) {
@@ -75,6 +79,8 @@ export function schema(
   }
   return {
     name: "schema",
+    // Lets the client refuse a marked message that no `gdpr` plugin would encrypt.
+    ...markRole({ markedUrns: checker.markedUrns }),
     async check(urn, data) {
       const violation = await checker.check(urn, data);
       if (violation !== null) throw new InvalidPayloadError(urn, violation);

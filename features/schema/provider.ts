@@ -76,9 +76,9 @@ export function registerUrns<Provider extends SchemaProvider>(
   return provider;
 }
 
-/** Returns the URNs of a built-in provider, or an empty list for a custom provider. */
-export function builtInUrns(provider: SchemaProvider): readonly string[] {
-  return urnsByProvider.get(provider) ?? [];
+/** Returns the URNs of a built-in provider, or `undefined` for a custom provider. */
+export function builtInUrns(provider: SchemaProvider): readonly string[] | undefined {
+  return urnsByProvider.get(provider);
 }
 
 /** Describes a typo, such as a stray space, that would keep a URN from matching any message. */

@@ -114,8 +114,8 @@ function splitViolation(violation: string): readonly string[] {
  * @param definition A definition whose schema can export JSON Schema (zod, valibot, arktype).
  * @returns The schema, for use in a registry or a provider.
  * @throws {BabelQueueError} `unsupported` if the schema has no JSON Schema export or cannot be
- *   converted; `invalid_option` if a mark is misspelt or is where other SDKs cannot find it, so
- *   that its field would stay unencrypted.
+ *   converted, or has over 250,000 subschemas once it is inlined; `invalid_option` if a mark is
+ *   misspelt, can get lost, or is where other SDKs cannot find it.
  *
  * @example
  * ```ts
@@ -134,10 +134,13 @@ function splitViolation(violation: string): readonly string[] {
  * ```
  */
 export function jsonSchemaOf(definition: MessageDefinition<unknown, unknown>): JsonSchema {
-  const candidates = exportDefinition(definition);
-  const portableSchema = candidates.find((schema) => findUnfollowedMark(schema) === undefined);
-  if (portableSchema !== undefined) return portableSchema;
-  const { path, keyword, atRoot } = findUnfollowedMark(candidates[0])!;
+  const { exported, equivalent } = exportDefinition(definition);
+  const schema = simplifySchema(exported) ?? refuseLargeSchema(definition.urn);
+  const unfollowedMark = findUnfollowedMark(schema);
+  if (unfollowedMark === undefined) return schema;
+  const alternative = equivalent && simplifySchema(equivalent);
+  if (alternative && findUnfollowedMark(alternative) === undefined) return alternative;
+  const { path, keyword, atRoot } = unfollowedMark;
   const advice = atRoot ? ROOT_MARK_ADVICE : `mark the outer field that contains '${keyword}'`;
   refuseExport(
     definition.urn,
@@ -152,11 +155,11 @@ function findUnfollowedMark(schema: JsonSchema): UnfollowedMark | undefined {
   return foreignMarks(new MarkGraph(schema)).find((mark) => mark.kind === "unfollowed");
 }
 
-const lostMarkWarnings: WeakMap<JsonSchema, string> = new WeakMap();
+const validatorsByExport: WeakMap<JsonSchema, StandardSchema> = new WeakMap();
 
-/** Returns a warning, with the fix, if exporting this schema dropped marks of its definition. */
-export function getLostMarksWarning(schema: JsonSchema): string | undefined {
-  return lostMarkWarnings.get(schema);
+/** Returns true if a provider's schema was exported from this validator, and so has all its marks. */
+export function isExportOf(schema: JsonSchema, validator: StandardSchema): boolean {
+  return validatorsByExport.get(schema) === validator;
 }
 
 function refuseExport(urn: string, why: string): never {
@@ -164,12 +167,12 @@ function refuseExport(urn: string, why: string): never {
 }
 
 /**
- * Returns a definition's JSON Schema, possibly followed by a second export that marks no further
- * fields, but may put its marks where other SDKs find them.
+ * Returns a definition's JSON Schema, with its references. `equivalent` is a second export that
+ * marks no further fields, but may put its marks where other SDKs find them.
  */
 function exportDefinition(
   definition: MessageDefinition<unknown, unknown>,
-): [JsonSchema, ...JsonSchema[]] {
+): { readonly exported: JsonSchema; readonly equivalent: JsonSchema | undefined } {
   if (!isDefinition(definition)) {
     throw new BabelQueueError(
       "invalid_option",
@@ -187,7 +190,7 @@ function exportDefinition(
       { cause },
     );
   }
-  const { exported, equivalent, loss: lostMarksWarning } = result;
+  const { exported, equivalent, loss } = result;
   if (!isObject(exported)) {
     throw new BabelQueueError(
       "unsupported",
@@ -198,16 +201,16 @@ function exportDefinition(
   for (const { kind, text } of markFaults(new MarkGraph(exported))) {
     if (kind === "misspelt" || kind === "misplaced") refuseExport(urn, text);
   }
-  const simplified = simplifySchema(exported, () => warnOfSlowExport(urn));
-  if (lostMarksWarning !== undefined) lostMarkWarnings.set(simplified, lostMarksWarning);
-  return equivalent === undefined ? [simplified] : [simplified, simplifySchema(equivalent)];
+  if (loss !== undefined) refuseExport(urn, loss);
+  return { exported, equivalent };
 }
 
-function warnOfSlowExport(urn: string): void {
-  console.warn(
-    `BabelQueue: Exporting the schema of '${urn}' is slow, and can block this process for ` +
-      "minutes, because each reference is inlined once for every route to it. This happens if " +
-      "many models refer to each other. Give this message its own flat schema",
+function refuseLargeSchema(urn: string): never {
+  throw new BabelQueueError(
+    "unsupported",
+    `Cannot export the schema of '${urn}': it is too large, because each reference is inlined ` +
+      "once for every route to it. This happens if many models refer to each other. Give this " +
+      "message its own flat schema",
   );
 }
 
@@ -218,16 +221,13 @@ function warnOfSlowExport(urn: string): void {
  * whole input is encrypted. If that pipe is the schema's root, or is not a zod pipe, the publish is
  * rejected instead.
  *
- * Mark a whole zod object with `.check(z.meta({ "x-gdpr-sensitive": true }))`, because methods such
- * as `.extend()` drop a mark from `.meta()`.
- *
- * Seven zod models that all refer to each other take seconds to prepare, and eight take minutes.
- * If the console warns of a slow export, give that message its own flat schema.
+ * Mark a whole zod object with `.check(z.meta({ "x-gdpr-sensitive": true }))`. A mark from
+ * `.meta()` is refused there, because methods such as `.extend()` drop it.
  *
  * @param definitions Definitions whose schemas can be exported as JSON Schema.
  * @returns The provider.
  * @throws {BabelQueueError} `unsupported` as for {@linkcode jsonSchemaOf}; `invalid_option` if a
- *   mark is misspelt or encrypts nothing, or if one URN has two different schemas.
+ *   mark is misspelt, encrypts nothing or can get lost, or if one URN has two different schemas.
  *
  * @example Encrypt what a definition marks
  * ```ts
@@ -251,24 +251,41 @@ function warnOfSlowExport(urn: string): void {
 export function definitionProvider(
   definitions: readonly MessageDefinition<unknown, unknown>[],
 ): SchemaProvider {
+  return createProvider(definitions, false);
+}
+
+function createProvider(
+  definitions: readonly MessageDefinition<unknown, unknown>[],
+  mayKeepReferences: boolean,
+): SchemaProvider {
   const schemasByUrn = new Map<string, JsonSchema>();
   for (const definition of definitions) {
-    const [schema] = exportDefinition(definition);
+    const { exported } = exportDefinition(definition);
     const { urn } = definition;
-    if (JSON.stringify(schemasByUrn.get(urn) ?? schema) !== JSON.stringify(schema)) {
+    const schema = simplifySchema(exported) ??
+      (mayKeepReferences ? exported : refuseLargeSchema(urn));
+    const earlierSchema = schemasByUrn.get(urn);
+    if (earlierSchema && JSON.stringify(earlierSchema) !== JSON.stringify(schema)) {
       refuseExport(urn, "another definition has the same URN but a different schema");
     }
     schemasByUrn.set(urn, schema);
+    validatorsByExport.set(schema, definition.schema);
   }
   return mapProvider(Object.fromEntries(schemasByUrn));
 }
 
-/** Wraps a list of definitions in a provider. Returns any other value unchanged. */
+/**
+ * Wraps a list of definitions in a provider. Returns any other value unchanged.
+ *
+ * @param mayKeepReferences True if the caller follows references, and so can use a schema that is
+ *   too large to inline.
+ */
 export function toProvider(
   schemas: SchemaProvider | readonly MessageDefinition<unknown, unknown>[],
+  mayKeepReferences: boolean = false,
 ): SchemaProvider {
   return Array.isArray(schemas) && !("schemaFor" in schemas)
-    ? definitionProvider(schemas)
+    ? createProvider(schemas, mayKeepReferences)
     : schemas as SchemaProvider;
 }
 

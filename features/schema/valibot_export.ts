@@ -4,13 +4,14 @@
  * (`x-gdpr-sensitive`) inside those parts. A type that can hide a mark this way is called _opaque_.
  *
  * The converter's ordinary export loses a mark in the middle of a pipe, or inside a set or map that
- * ends a pipe. Those marks work only if a schema needs this partial export.
+ * ends a pipe. Those marks work if a schema needs this partial export, and are otherwise refused.
  *
  * @module
  */
 
+import { containsMark } from "../../runtime/api/marks.ts";
 import { isObject, type JsonSchema } from "./json_schema.ts";
-import { MARK, markOf } from "./marks.ts";
+import { MARK } from "./marks.ts";
 import { OPAQUE_TAG } from "./opaque_types.ts";
 import { type Converter, marksToCarry, TARGET_DRAFT, withMarks } from "./piped_marks.ts";
 
@@ -63,17 +64,6 @@ export function withPipeMarks(converter: Converter, input: JsonSchema): JsonSche
     libraryOptions: { typeMode: "ignore", errorMode: "ignore", overrideAction, overrideSchema },
   }) as JsonSchema;
   return marksToCarry(() => input, output).reduce(withMarkInPlace, input);
-}
-
-/** Returns true if a valibot schema contains a mark anywhere. Cannot see inside `v.lazy`. */
-export function containsMark(schema: object): boolean {
-  const nestedValues = new Set<unknown>([schema]);
-  for (const value of nestedValues) {
-    if (typeof value !== "object" || value === null) continue;
-    if (markOf(value as JsonSchema) !== null) return true;
-    for (const inner of Object.values(value)) nestedValues.add(inner);
-  }
-  return false;
 }
 
 function isOpaque({ valibotSchema, errors }: SchemaContext): boolean {

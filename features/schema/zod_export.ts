@@ -5,8 +5,9 @@
  * @module
  */
 
+import { orUndefined } from "../../core/thrown.ts";
 import type { JsonSchema } from "./json_schema.ts";
-import { hasMarks, MARK } from "./marks.ts";
+import { hasMarks, MARK, markOf } from "./marks.ts";
 import { OPAQUE_TAG } from "./opaque_types.ts";
 import { type Converter, marksToCarry, TARGET_DRAFT, withMarks } from "./piped_marks.ts";
 
@@ -22,8 +23,14 @@ interface ZodSchema {
       readonly keyType?: ZodSchema;
       readonly valueType?: ZodSchema;
       readonly defaultValue?: unknown;
+      readonly checks?: readonly {
+        readonly _zod?: { readonly def?: { readonly check?: string } };
+      }[];
     };
   };
+  /** Returns the schema's metadata. A `zod/mini` schema does not have this method. */
+  meta?(): JsonSchema | undefined;
+  clone(def: unknown): ZodSchema;
   readonly "~standard": { readonly jsonSchema: Converter };
 }
 
@@ -79,6 +86,30 @@ export function exportZod(
   const unrepresentable = mode === "strict" && ancestors.length === 0 ? "throw" : "any";
   const libraryOptions = { override: adjustSubschema, unrepresentable };
   return converter.input({ target: TARGET_DRAFT, libraryOptions }) as JsonSchema;
+}
+
+/**
+ * Returns the path of a nested object that is marked with `.meta()`, if there is one. Methods such
+ * as `.extend()` and `.partial()` drop such a mark without a trace.
+ */
+export function findObjectMarkedByMeta(converter: Converter): string | undefined {
+  let foundPath: string | undefined;
+  const override = ({ zodSchema, path }: { zodSchema: ZodSchema; path: unknown[] }): void => {
+    if (path.length === 0 || !isObjectMarkedByMeta(zodSchema)) return;
+    foundPath ??= path.filter((_, index) => path[index - 1] === "properties").join(".");
+  };
+  const options = { target: TARGET_DRAFT, libraryOptions: { override, unrepresentable: "any" } };
+  converter.input(options);
+  orUndefined(() => converter.output(options));
+  return foundPath;
+}
+
+function isObjectMarkedByMeta(schema: ZodSchema): boolean {
+  const def = schema._zod?.def;
+  if (def?.type !== "object" || markOf(schema.meta?.() ?? {}) === null) return false;
+  if (!def.checks?.some((check) => check._zod?.def?.check === "meta")) return true;
+  // A check hides its metadata. A copy made from `def` gets the metadata of the checks alone.
+  return markOf(schema.clone(def).meta?.() ?? {}) === null;
 }
 
 /** A nested `zod/mini` schema has no converter of its own, so the fallback exports it as `{}`. */

@@ -128,6 +128,8 @@ export interface ErrorRedactor {
   (error: unknown, extraValues?: readonly unknown[]): unknown;
   /** Returns the personal values, so that they can be redacted from the error of a whole batch. */
   values(): readonly unknown[];
+  /** Returns true if a string in `value` equals a personal string of eight or more characters. */
+  isRepeatedIn(value: unknown): boolean;
 }
 
 /**
@@ -354,6 +356,11 @@ export class MessageContext implements HandlerContext {
   /** The handler's message definition and the client's plugins, which `gdpr` reads. */
   get "~origin"(): object | undefined {
     return this.#parts.origin;
+  }
+
+  /** Returns true if a string in `value` equals a decrypted string of eight or more characters. */
+  "~holdsDecryptedText"(value: unknown): boolean {
+    return this.#parts.errorRedactors.some((redactor) => redactor.isRepeatedIn(value));
   }
 
   /** Registers a redactor for every later error from this delivery's schema, handler or plugins. */

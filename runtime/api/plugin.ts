@@ -11,7 +11,6 @@ import { BabelQueueError } from "../../core/errors.ts";
 import type { JsonObject } from "../../core/envelope.ts";
 import type { HandlerContext } from "./context.ts";
 import type { BabelQueueEvent } from "./events.ts";
-import type { MessageDefinition } from "./message.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 
 /** A message that is being published. It has passed its schema, and has not been sent yet. */
@@ -44,12 +43,6 @@ export interface PublishContext {
   readonly unsent?: boolean;
   /** Aborted when the publish times out or is cancelled. Nothing may be sent after that. */
   readonly signal: AbortSignal;
-}
-
-/** The definition that a message is published or handled with, and all of its client's plugins. */
-export interface PublishOrigin {
-  readonly definition: MessageDefinition<unknown, unknown>;
-  readonly plugins: readonly Plugin[];
 }
 
 /** The parts of a message that a plugin may change in a publish. */
@@ -156,6 +149,12 @@ export type PayloadCheck = NonNullable<Plugin["check"]>;
 /** A function that wraps every handler: a plugin with only `handle`. */
 export type Middleware = NonNullable<Plugin["handle"]>;
 
+/**
+ * The key of a plugin's `MarkRole` (`marks.ts`). It is a global symbol, because the plugin can come
+ * from another copy of this library.
+ */
+export const MARK_ROLE: unique symbol = /* @__PURE__ */ Symbol.for("@bq/core/marks");
+
 const HOOKS = ["check", "publish", "handle", "replay", "subscription", "event"] as const;
 
 /**
@@ -180,11 +179,12 @@ export function toPlugin(candidate: Plugin | Middleware): Plugin {
   );
 }
 
-/** Returns true for an object with a name and at least one hook. */
+/** Returns true for an object with a name, and at least one hook or a role for marks. */
 export function isPlugin(value: unknown): boolean {
   const plugin = (value ?? {}) as Partial<Plugin>;
   return typeof plugin.name === "string" && plugin.name !== "" &&
-    HOOKS.some((hook) => plugin[hook] !== undefined) && findInvalidMember(plugin) === undefined;
+    (HOOKS.some((hook) => plugin[hook] !== undefined) || MARK_ROLE in plugin) &&
+    findInvalidMember(plugin) === undefined;
 }
 
 /** Returns the name of a member that the client would call, but that is not a function. */

@@ -3,7 +3,7 @@
  * plugins encrypt the same field with the same key.
  *
  * Adding it twice may be deliberate, so the second `use` does not warn. It adds a _watcher_, an
- * extra plugin that warns once if it sees the harm happen.
+ * extra plugin that warns once if it sees the harm happen, or refuses a publish that would do it.
  *
  * @module
  */
@@ -14,7 +14,7 @@ import type { Plugin } from "./plugin.ts";
 /** A global symbol, because in Next.js the second plugin comes from another copy of the library. */
 const REPEAT_CHECK: unique symbol = /* @__PURE__ */ Symbol.for("@bq/core/repeat");
 
-/** The hooks of a watcher. They wrap those of the repeated plugin, and change nothing. */
+/** The hooks of a watcher. They wrap those of the repeated plugin, and change no message. */
 export type Watcher = Pick<Plugin, "publish" | "handle">;
 
 /** Emits the warning. `harm` completes the sentence "… was added to this client twice, so …". */
@@ -26,6 +26,8 @@ export interface RepeatCheck<Setup = unknown> {
   readonly factory: string;
   /** The plugin's configuration, which later plugins from that factory compare with their own. */
   readonly setup: Setup;
+  /** True if the watcher refuses harmful publishes, and so must stay active after its warning. */
+  readonly refuses?: boolean;
   /** Creates the watcher, given the setups of this plugin and of those that were added earlier. */
   watch(newSetup: Setup, earlierSetups: readonly Setup[], report: ReportHarm): Watcher;
 }
@@ -56,7 +58,9 @@ export function registerPlugin(
  * Returns a property to spread into a plugin, which gives it a repeat check. The property holds the
  * logic of `registerPlugin`, so that a bundle without such a plugin does not include that code.
  */
-export function repeatCheck<Setup>({ factory, setup, watch }: RepeatCheck<Setup>): object {
+export function repeatCheck<Setup>(
+  { factory, setup, refuses = false, watch }: RepeatCheck<Setup>,
+): object {
   const register: typeof registerPlugin = (plugin, addedPlugins, emit) => {
     const factoryEntry = addedPlugins.get(factory);
     if (factoryEntry === undefined) {
@@ -78,7 +82,8 @@ export function repeatCheck<Setup>({ factory, setup, watch }: RepeatCheck<Setup>
     return {
       name: plugin.name,
       // The harm needs both this plugin and an earlier one to run.
-      active: () => !factoryEntry.hasWarned && isActive(plugin) && earlierPlugins.some(isActive),
+      active: () =>
+        (refuses || !factoryEntry.hasWarned) && isActive(plugin) && earlierPlugins.some(isActive),
       ...watch(setup, earlierSetups, warnOnce),
     };
   };

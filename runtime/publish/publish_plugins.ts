@@ -8,6 +8,7 @@
  */
 
 import { trimAscii } from "../../core/blank.ts";
+import { CORE_META } from "../../core/contract.ts";
 import { encodeHead, encodeNew } from "../../core/encode.ts";
 import type { JsonObject } from "../../core/envelope.ts";
 import { BabelQueueError, type PublishResult } from "../../core/errors.ts";
@@ -20,9 +21,9 @@ import {
   type Plugin,
   type PublishChange,
   type PublishContext,
-  type PublishOrigin,
   runLayers,
 } from "../api/plugin.ts";
+import type { MessageOrigin } from "../api/marks.ts";
 import { acceptAnyValue, type MessageOptions, PUBLISH_CHECKS } from "../api/publish_options.ts";
 import type { PortabilityFaultListener } from "../../core/portable.ts";
 import type { Publishable } from "../delivery/companion_link.ts";
@@ -57,26 +58,34 @@ export interface Encoded extends Prepared {
   readonly options: MessageOptions;
   /** True if a store found that no message was needed. See {@linkcode PublishContext.unsent}. */
   isUnsent?: boolean;
-  /** The message's definition and the client's plugins. Absent if it is published by its URN. */
-  origin?: PublishOrigin;
+  /** The message's definition and the client's plugins. Set before the plugins run. */
+  origin?: MessageOrigin;
 }
 
 const NO_HEADERS: Readonly<Record<string, string>> = Object.freeze(Object.create(null));
 const NO_META: Readonly<Record<string, unknown>> = Object.freeze({});
+
+/**
+ * The parts of a body that have been decoded, each on first use. A message's contexts share them,
+ * as a plugin may mutate them.
+ */
+interface DecodedParts {
+  data?: JsonObject;
+  meta?: Readonly<Record<string, unknown>>;
+}
 
 /** The {@linkcode PublishContext} that a plugin sees: a message plus the changes made so far. */
 export class PublishMessage implements PublishContext {
   readonly signal: AbortSignal;
   readonly #encoded: Encoded;
   readonly #changes: PublishChange;
-  /** `data` is decoded on first use. A message's contexts share it, as a plugin may mutate it. */
-  readonly #payloadCache: { data?: JsonObject };
+  readonly #payloadCache: DecodedParts;
 
   constructor(
     encoded: Encoded,
     signal: AbortSignal,
     changes: PublishChange = {},
-    payloadCache: { data?: JsonObject } = {},
+    payloadCache: DecodedParts = {},
   ) {
     this.#encoded = encoded;
     this.signal = signal;
@@ -97,7 +106,7 @@ export class PublishMessage implements PublishContext {
     return this.#changes.traceId ?? this.#encoded.traceId;
   }
   get meta(): Readonly<Record<string, unknown>> {
-    return this.#changes.meta ?? this.#encoded.options.meta ?? NO_META;
+    return this.#changes.meta ?? (this.#payloadCache.meta ??= decodeExtensions(this.#encoded));
   }
   get headers(): Readonly<Record<string, string>> {
     return this.#changes.headers ?? this.#encoded.outgoing.headers ?? NO_HEADERS;
@@ -112,7 +121,7 @@ export class PublishMessage implements PublishContext {
     return this.#encoded.isUnsent === true;
   }
   /** Read by the `gdpr` plugin. Not part of the public context. */
-  get "~origin"(): PublishOrigin | undefined {
+  get "~origin"(): MessageOrigin | undefined {
     return this.#encoded.origin;
   }
   get data(): JsonObject {
@@ -137,7 +146,7 @@ export class PublishMessage implements PublishContext {
     createOutgoing: (queue: string, body: Uint8Array, options: MessageOptions) => Outgoing,
     warnNotPortable: PortabilityFaultListener,
   ): Prepared {
-    const { key, delayMs, headers, meta, queue, traceId } = this;
+    const { key, delayMs, headers, queue, traceId } = this;
     const { id, urn, createdAtMs, outgoing: originalOutgoing } = this.#encoded;
     const { data } = this.#payloadCache;
     const mustReencode = data !== undefined ||
@@ -147,7 +156,7 @@ export class PublishMessage implements PublishContext {
       queue,
       nowMs: createdAtMs,
       traceId,
-      meta,
+      meta: this.meta,
       messageId: id,
       notPortable: warnNotPortable,
     }).body;
@@ -172,8 +181,15 @@ export class PublishMessage implements PublishContext {
 }
 
 /** Decodes a copy of the payload, so that the caller's later changes to its object are not seen. */
-function decodePayload({ outgoing }: Encoded): JsonObject {
+export function decodePayload({ outgoing }: Encoded): JsonObject {
   return validateBody(outgoing.body, { bigint: true }).data as JsonObject;
+}
+
+/** Decodes the extension fields of `meta`, for the same reason. */
+function decodeExtensions({ outgoing, options }: Encoded): Readonly<Record<string, unknown>> {
+  if (options.meta === undefined) return NO_META;
+  const { meta } = validateBody(outgoing.body, { bigint: true });
+  return Object.fromEntries(Object.entries(meta).filter(([name]) => !CORE_META.includes(name)));
 }
 
 /** Matches a trace id that has the length of a UUID and needs no escaping in JSON. */

@@ -17,6 +17,7 @@
  * @module
  */
 
+import { trimAscii } from "../../core/blank.ts";
 import { isBytes } from "../../core/bytes.ts";
 import type { Clock } from "../../core/clock.ts";
 import { EncodeMemo, encodeNew } from "../../core/encode.ts";
@@ -33,7 +34,8 @@ import type { Connection } from "../connection/connection.ts";
 import type { CompanionSlot, Publishable } from "../delivery/companion_link.ts";
 import type { EventHub } from "../api/events.ts";
 import type { EncodedMessage } from "../api/internals.ts";
-import { isDefinition, type MessageDefinition, queueOf, validate } from "../api/message.ts";
+import { assertMarksHavePlugin, type FieldKeys, markPolicyOf } from "../api/marks.ts";
+import { isDefinition, type MessageDefinition, queueOf } from "../api/message.ts";
 import { activePlugins, type PayloadCheck, type Plugin } from "../api/plugin.ts";
 import { PublishDeadline } from "./publish_deadline.ts";
 import {
@@ -58,6 +60,7 @@ import {
 } from "../api/publish_options.ts";
 import {
   checkPayload,
+  decodePayload,
   type Encoded,
   type Prepared,
   publishAll,
@@ -65,7 +68,7 @@ import {
   type PublishPlugin,
 } from "./publish_plugins.ts";
 import { PublishWarnings } from "./publish_warnings.ts";
-import { survivesJson, validateJsonForm } from "./json_form.ts";
+import { validateData } from "./validate_data.ts";
 
 const ITEM_CHECKS = {
   ...PUBLISH_CHECKS,
@@ -292,6 +295,7 @@ export class Publisher {
     writeToStore?: StoreWrite,
   ): Promise<readonly PublishResult[]> {
     let sendResults: Promise<readonly PublishResult[]> | undefined;
+    for (const message of messages) message.origin ??= { plugins: this.#allPlugins };
     const pluginResults = publishAll(
       plugins,
       messages.map((message) => new PublishMessage(message, deadline.calledOff)),
@@ -437,25 +441,33 @@ export class Publisher {
     const checks = this.#payloadChecks;
     const urn = typeof message === "string" ? message : message.urn;
     const encoding = callAsPromise(() => Promise.resolve(this.#encode(urn, data, queue, options)));
+    const plugins = this.#allPlugins;
+    const definition = typeof message === "string" ? undefined : message;
+    let hiddenFields: readonly FieldKeys[] | undefined;
     // The deadline makes this reject if the publish is called off during the validation.
     const validation = deadline.runBeforeSend(async () => {
-      if (typeof message !== "string") {
-        // If JSON may change the data, as it does a Date, also validate what a consumer will read.
-        const isUnchangedByJson = survivesJson(data);
-        await validate(message, data);
-        if (!isUnchangedByJson) await validateJsonForm(message, (await encoding).outgoing.body);
+      // The body has the URN without surrounding whitespace.
+      const sentUrn = trimAscii(urn);
+      let policy = markPolicyOf(plugins, sentUrn);
+      if (definition) hiddenFields = await validateData(definition, data, encoding, policy);
+      if (checks.length > 0) {
+        await checkPayload(checks, await encoding);
+        // The `schema` plugin has just read the URN's schema, which may have a mark.
+        policy = markPolicyOf(plugins, sentUrn);
       }
-      if (checks.length > 0) await checkPayload(checks, await encoding);
+      const transportName = this.#env.transport.name;
+      assertMarksHavePlugin("publish", sentUrn, definition?.schema, policy, transportName);
+      const [encryption] = policy.encryptions;
+      if (encryption && !policy.encryptions.some(({ encrypts }) => encrypts)) {
+        const payload = decodePayload(await encoding);
+        await encryption.checkPublish(sentUrn, payload, { definition, plugins });
+      }
     }, queue);
     // Both may reject. Observe both first, then await them in the order of their errors' priority.
     await Promise.allSettled([validation, encoding]);
     await validation;
     const encoded = await encoding;
-    if (typeof message !== "string") {
-      // The `gdpr` plugin warns of a definition that it should encrypt but was not given. It needs
-      // the plugins to see whether a second `gdpr` plugin may have been given that definition.
-      encoded.origin = { definition: message, plugins: this.#allPlugins };
-    }
+    encoded.origin = { definition, plugins, hiddenFields };
     return encoded;
   }
 

@@ -10,8 +10,8 @@
  * @level short
  */
 
-import { BabelQueue, defineMessage, memory } from "@bq/core";
-import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
+import { BabelQueue, defineMessage, memory, MemoryStore } from "@bq/core";
+import { AesGcmCipher, allowUnencrypted, gdpr } from "@bq/core/gdpr";
 import { replayGuard } from "@bq/core/redrive";
 import { mapProvider } from "@bq/core/schema";
 import type { Transport } from "@bq/core/transport";
@@ -212,55 +212,69 @@ const UNENCRYPTED_PUBLISHES = [
     when: "a schema marks a field as sensitive",
     config: { schemas },
     data: ORDER_WITH_EMAIL,
-    warnings: 1,
+    isRefused: true,
   },
   {
     when: "a definition marks a field as sensitive",
     config: { definitions: markedDefinitions },
     data: ORDER_WITH_EMAIL,
-    warnings: 1,
+    isRefused: true,
   },
   {
     when: "both a schema and a definition mark a field",
     config: { definitions: markedDefinitions, schemas },
     data: ORDER_WITH_EMAIL,
-    warnings: 1,
+    isRefused: true,
   },
   {
     when: "the cipher has no schema for a marked definition",
     config: { definitions: markedDefinitions, schemas: mapProvider({}), cipher },
     data: ORDER_WITH_EMAIL,
-    warnings: 1,
+    isRefused: true,
   },
   {
     when: "the data omits the sensitive field",
     config: { schemas },
     data: '{"shop":7}',
-    warnings: 0,
+    isRefused: true,
+  },
+  {
+    when: "the config has allowUnencrypted()",
+    config: { definitions: markedDefinitions, plugins: [allowUnencrypted([ORDER])] },
+    data: ORDER_WITH_EMAIL,
+    isRefused: false,
   },
   {
     when: "no field is marked as sensitive",
     config: { definitions },
     data: ORDER_WITH_EMAIL,
-    warnings: 0,
+    isRefused: false,
   },
   {
     when: "the definition cannot be exported as JSON Schema",
     config: { definitions: [defineMessage(ORDER, z.object({ email: z.custom() }))] },
     data: ORDER_WITH_EMAIL,
-    warnings: 0,
+    isRefused: false,
   },
 ];
 
-for (const { when, config, data, warnings } of UNENCRYPTED_PUBLISHES) {
-  test(`publish sends plaintext with ${warnings ? "one" : "no"} warning if ${when}`, async () => {
-    const shop = new Shop(config);
-    const { stderr } = assertExitCode(await shop.bq(`publish ${ORDER} ${data}`));
-    const printedWarnings = stderr.match(
-      /('urn:\S+ has fields marked|sensitive fields of 'urn:).*gdpr\.md#turn-encryption-on/g,
-    ) ?? [];
-    assert.equal(printedWarnings.length, warnings);
-    assert.deepEqual(await shop.data("orders"), [JSON.parse(data)]);
+for (const { when, config, data, isRefused } of UNENCRYPTED_PUBLISHES) {
+  test(`publish and its dry run ${isRefused ? "refuse" : "accept"} plaintext if ${when}`, async () => {
+    // Under its own name, `memory()` needs no key.
+    const store = new MemoryStore();
+    const transport = () => Object.create(memory({ store }), { name: { value: "broker" } });
+    const cwd = folderWithConfig({ ...config, transport });
+    for (const flags of [["--dry-run"], []]) {
+      const { stderr } = await runBq(["publish", ORDER, data, ...flags], { cwd });
+      assert.equal(
+        /marks fields for encryption.*allowUnencrypted/s.test(stderr),
+        isRefused,
+        stderr,
+      );
+    }
+    const reader = new BabelQueue(memory({ store }));
+    assert.equal((await reader.size()).ready, isRefused ? 0 : 1);
+    await reader.close();
   });
 }
 

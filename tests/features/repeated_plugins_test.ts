@@ -25,6 +25,7 @@ import { URN, withTracedClient } from "../otel/traced.ts";
 
 const USER = { email: "ada@example.com", iban: "XX00 1234" };
 const IDS = ["first", "second", "third"];
+const ENCRYPTED_TWICE = { code: "invalid_option", message: /encrypted twice.*only once/ };
 const UNHARMED = { intact: IDS.length, warned: [] };
 const original = { gdpr, idempotent, otel, replayGuard, schema };
 
@@ -115,10 +116,15 @@ for (const { label, second } of LIBRARIES) {
     },
   ];
   for (const { what, repeat } of repetitions) {
-    test(`${label}: a publisher or worker with ${what} warns once`, async () => {
+    test(`${label}: with ${what}, a publish is refused and a worker warns once`, async () => {
       const email = gdpr(protecting("email"));
       const repeated = repeat(email);
-      assert.deepEqual(await sendThrough(repeated, [email]), { intact: 0, warned: ["gdpr"] });
+      const bq = new BabelQueue(memory());
+      for (const plugin of repeated) bq.use(plugin);
+      for (const _ of IDS) await assert.rejects(bq.publish(URN, USER), ENCRYPTED_TWICE);
+      // A payload without the marked field is not encrypted at all.
+      await bq.publish(URN, { iban: USER.iban });
+      await bq.close();
       assert.deepEqual(await sendThrough([email], repeated), { intact: 0, warned: ["gdpr"] });
     });
   }
@@ -213,13 +219,11 @@ for (const position of ["first", "second"]) {
   });
 }
 
-test("BabelPublisher warns once about a repeated gdpr()", async () => {
-  const events: BabelQueueEvent[] = [];
-  const publisher = new BabelPublisher(memory(), { onEvent: (event) => events.push(event) });
+test("BabelPublisher refuses to encrypt a field twice", async () => {
+  const publisher = new BabelPublisher(memory());
   publisher.use(gdpr(protecting("email"))).use(gdpr(protecting("email")));
-  for (const messageId of IDS) await publisher.publish(URN, USER, { messageId });
+  await assert.rejects(publisher.publish(URN, USER), ENCRYPTED_TWICE);
   await publisher.close();
-  assert.deepEqual(pluginsWarnedAbout(events), ["gdpr"]);
 });
 
 test("to detect a repeated gdpr(), a publisher decrypts once, and only if two plugins encrypt the same field", async () => {

@@ -1,6 +1,6 @@
 /**
  * Tests real zod and valibot schemas with `gdpr()`, `schema()` and the JSON Schema export
- * (`features/schema/library_export.ts`), and the warnings of `gdpr/unused_marks.ts`.
+ * (`features/schema/library_export.ts`), and the refusal of marks that would get lost.
  *
  * A _mark_ is the keyword `x-gdpr-sensitive`. A schema is _harmless_ if it sets that keyword to
  * false. A definition is _unlisted_ if it is missing from the plugin's `schemas`.
@@ -28,9 +28,7 @@ const URN = "urn:babel:users:created";
 const MARK = { "x-gdpr-sensitive": true };
 const HARMLESS = { "x-gdpr-sensitive": false };
 const TIME = "2027-01-01T00:00:00.000Z";
-/** Matches a warning about a mark that encrypts nothing, by its link to the rollout steps. */
-const UNUSED_MARK_WARNING =
-  /'urn:babel:users:created'.*gdpr\.md#turn-encryption-on-while-messages-are-queued$/;
+const UNLISTED_ERROR = { code: "invalid_option", message: /gdpr\(\) has no schema for this URN/ };
 
 const zMarked = z.string().meta(MARK);
 const vMarked = v.pipe(v.string(), v.metadata(MARK));
@@ -221,12 +219,11 @@ const ACCEPTED: readonly {
 for (const { what, shape, field, markPath } of ACCEPTED) {
   test(`gdpr(), schema() and jsonSchemaOf() accept ${what}, and lose no mark`, async () => {
     const data = { email: "ada", ...(field !== undefined && { field }) };
-    const { encrypted, warnings } = await assertRoundTrip(shape, data);
+    const { encrypted } = await assertRoundTrip(shape, data);
     const exported = jsonSchemaOf(defineMessage(URN, shape));
     const exportedMarks = sensitivePaths(exported).map(({ path }) => path);
     assert.deepEqual(encrypted, markPath ? ["email", "field"] : ["email"]);
     assert.deepEqual(exportedMarks, markPath ? ["email", markPath] : ["email"]);
-    assert.deepEqual(warnings.filter((warning) => UNUSED_MARK_WARNING.test(warning)), []);
     assert.doesNotMatch(JSON.stringify(exported), /x-bq|"default"|"pattern"/);
   });
 }
@@ -356,7 +353,7 @@ function aloneAndWithDate(
 
 const pipedSet = z.object({ field: z.array(z.string()).transform(toSet).pipe(z.set(zMarked)) });
 
-// Release 0.10 lost these marks and published their fields unencrypted. The plugin only warns,
+// Release 0.10 lost these marks and published their fields unencrypted. The plugin refuses them,
 // because running workers would mistake ciphertext for the value. But 0.10 rejected a schema that
 // also has a date, so there the plugin can encrypt.
 const DROPPED_MARKS = [
@@ -388,12 +385,11 @@ const DROPPED_MARKS = [
 ];
 
 for (const { what, shapes, field } of DROPPED_MARKS) {
-  test(`a mark ${what} warns once and encrypts nothing, in a schema that 0.10 accepted`, async () => {
-    const { encrypted, warnings } = await assertRoundTrip(shapes.alone, { field });
-    assert.deepEqual(encrypted, []);
-    assert.equal(warnings.length, 1);
-    assert.match(warnings[0]!, /the encryption mark on 'field/);
-    assert.match(warnings[0]!, UNUSED_MARK_WARNING);
+  test(`a mark ${what} is refused, in a schema that 0.10 accepted`, () => {
+    assert.throws(() => gdpr({ schemas: [defineMessage(URN, shapes.alone)], cipher }), {
+      code: "invalid_option",
+      message: /the encryption mark on 'field/,
+    });
   });
 
   test(`a mark ${what} encrypts its field, in a schema that 0.10 rejected`, async () => {
@@ -404,79 +400,67 @@ for (const { what, shapes, field } of DROPPED_MARKS) {
   });
 }
 
-test("with zod 4.2, gdpr() warns once, and encrypts the field whose mark zod keeps", async () => {
-  const kept = oldZod.string().meta(MARK);
+test("gdpr() refuses a schema of zod 4.2, which may have lost a mark", () => {
   // zod 4.2 drops a mark that is followed by a check such as `.max()`.
-  const shape = oldZod.object({ kept, lost: kept.max(9) });
-  const { encrypted, warnings } = await assertRoundTrip(shape, { kept: "a", lost: "b" });
-  assert.deepEqual(encrypted, ["kept"]);
-  assert.equal(warnings.length, 1);
-  assert.match(warnings[0]!, /Update to zod 4.3/);
-  assert.match(warnings[0]!, UNUSED_MARK_WARNING);
+  const shape = oldZod.object({ lost: oldZod.string().meta(MARK).max(9) });
+  assert.throws(() => gdpr({ schemas: [defineMessage(URN, shape)], cipher }), {
+    code: "invalid_option",
+    message: /Update to zod 4.3/,
+  });
 });
 
-const UNLISTED: readonly { what: string; shape: StandardSchema; warningCount: number }[] = [
-  { what: "a mark", shape: zodPayload(z.string()), warningCount: 1 },
+const UNLISTED: readonly { what: string; shape: StandardSchema; isRefused: boolean }[] = [
+  { what: "a mark", shape: zodPayload(z.string()), isRefused: true },
   {
     what: "a mark and an unsupported type",
     shape: zodPayload(z.custom(acceptAll)),
-    warningCount: 1,
+    isRefused: true,
   },
   {
     what: "a mark that its converter drops",
     shape: oldConverter(v.object({ email: vMarked })),
-    warningCount: 1,
+    isRefused: true,
   },
-  { what: "a mark and no converter", shape: v.object({ email: vMarked }), warningCount: 1 },
-  { what: "no mark", shape: z.object({ email: z.custom(acceptAll) }), warningCount: 0 },
-  { what: "no JSON Schema", shape: zod3.object({}), warningCount: 0 },
+  { what: "a mark and no converter", shape: v.object({ email: vMarked }), isRefused: true },
+  {
+    what: "a mark in the middle of a pipe",
+    shape: z.object({ email: z.string().pipe(zMarked).pipe(z.string()) }),
+    isRefused: true,
+  },
+  { what: "no mark", shape: z.looseObject({ email: z.custom(acceptAll) }), isRefused: false },
+  { what: "no JSON Schema", shape: zod3.object({}), isRefused: false },
 ];
 
-for (const { what, shape, warningCount } of UNLISTED) {
-  const outcome = warningCount === 0 ? "no warning" : "one warning, even if onWarning throws";
-  test(`an unlisted definition with ${what} is published unencrypted, with ${outcome}`, async () => {
-    let warnings = 0;
-    const onWarning = (warning: string): never => {
-      if (UNUSED_MARK_WARNING.test(warning)) warnings++;
-      throw new Error(warning);
-    };
-    const bq = new BabelQueue(memory()).use(gdpr({ schemas: [], cipher, onWarning }));
+for (const { what, shape, isRefused } of UNLISTED) {
+  test(`an unlisted definition with ${what} is ${isRefused ? "refused" : "published"}`, async () => {
+    const bq = new BabelQueue(memory()).use(gdpr({ schemas: [], cipher }));
     const item = { message: defineMessage(URN, shape), data: { email: "ada", field: "a" } };
-    await bq.publishMany([item, item]);
+    const published = bq.publishMany([item, item]);
+    await (isRefused ? assert.rejects(published, UNLISTED_ERROR) : published);
     const sent = await Array.fromAsync(bq.peek(), ({ body }) => JSON.parse(text(body)).data);
     await bq.close();
-    assert.equal(warnings, warningCount);
-    assert.deepEqual(sent, [item.data, item.data]);
+    assert.deepEqual(sent, isRefused ? [] : [item.data, item.data]);
   });
 }
 
-test("every publish path warns of an unlisted definition, unless the client has several gdpr() plugins", async () => {
-  // Each path publishes its own URN, which is the first quoted text in the warning.
-  const warnedUrns: string[] = [];
-  const plugin = gdpr({
-    schemas: [],
-    cipher,
-    onWarning: (warning) => void warnedUrns.push(warning.split("'")[1]!),
-  });
-  const shape = z.object({ email: zMarked });
+test("every publish path refuses an unlisted definition, even with several gdpr() plugins", async () => {
+  const plugin = gdpr({ schemas: { schemaFor: () => undefined }, cipher });
+  const User = defineMessage(URN, z.object({ email: zMarked }));
   const data = { email: "ada" };
-  const bq = new BabelQueue(memory(), { deadLetter: true }).use(plugin);
+  const bq = new BabelQueue(memory()).use(plugin);
   const edge = new BabelPublisher(memory()).use(plugin);
   const several = new BabelQueue(memory()).use(plugin).use(
     gdpr({ schemas: [], cipher, encrypt: false }),
   );
-  bq.handle(
-    "publish",
-    (_data, ctx) => ctx.publish(defineMessage("handler", shape), data, { queue: "other" }),
-  );
-  await several.publish(defineMessage("several", shape), data);
-  await bq.publish(defineMessage("publish", shape), data);
-  await bq.consume({ waitMs: 0 });
-  await edge.publish(defineMessage("edge", shape), data);
+  await assert.rejects(several.publish(User, data), UNLISTED_ERROR);
+  await assert.rejects(bq.publish(User, data), UNLISTED_ERROR);
+  await assert.rejects(edge.publish(User, data), UNLISTED_ERROR);
   // The outbox, jobs and schedules store their messages through this call.
-  await bq.internals.publishInto(() => Promise.resolve(), defineMessage("stored", shape), data);
+  await assert.rejects(bq.internals.publishInto(async () => {}, User, data), UNLISTED_ERROR);
+  bq.handle("urn:a", (_data, ctx) => assert.rejects(ctx.publish(User, data), UNLISTED_ERROR));
+  await bq.publish("urn:a", {});
+  assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
   await Promise.all([bq.close(), edge.close(), several.close()]);
-  assert.deepEqual(warnedUrns, ["publish", "handler", "edge", "stored"]);
 });
 
 test("publish() rejects a z.bigint() field, and accepts the suggested z.coerce.bigint()", async () => {
@@ -484,7 +468,7 @@ test("publish() rejects a z.bigint() field, and accepts the suggested z.coerce.b
   const publish = (shape: StandardSchema) => bq.publish(defineMessage(URN, shape), { field: 7n });
   await assert.rejects(
     publish(z.object({ field: z.bigint() })),
-    /z\.coerce\.bigint\(\).*'bigint: true'/,
+    /z\.coerce\.bigint\(\) for a bigint/,
   );
   await publish(z.object({ field: z.coerce.bigint() }));
   await bq.close();

@@ -84,7 +84,7 @@ const zodPayload = z.object({
   nested: person.describe("A reference with a keyword beside it"),
   optional: markedString().nullish(),
   optionalModel: person.nullable(),
-  whole: z.object({ line: z.string() }).meta(MARK),
+  whole: z.object({ line: z.string() }).check(z.meta(MARK)),
   people: z.array(person),
   union: z.discriminatedUnion("kind", [
     z.object({ kind: z.literal("private"), email: markedString() }),

@@ -308,25 +308,21 @@ test("a marked root rejects publishes but not deliveries, and does not affect a 
 });
 
 const LARGE_INTEGERS = [
-  { bigint: true, outcome: "arrives exactly", age: 9007199254740993n, warnings: [] },
-  {
-    bigint: false,
-    outcome: "is rounded, with one warning",
-    age: 9007199254740992,
-    warnings: ["inexactIntegers"],
-  },
+  { bigint: undefined, outcome: "arrives exactly", age: 9007199254740993n },
+  { bigint: true, outcome: "arrives exactly", age: 9007199254740993n },
+  { bigint: false, outcome: "is rounded", age: 9007199254740992 },
 ];
 
-for (const { bigint, outcome, age, warnings } of LARGE_INTEGERS) {
+for (const { bigint, outcome, age } of LARGE_INTEGERS) {
   test(`with 'bigint: ${bigint}', an encrypted 2^53 + 1 ${outcome}`, async () => {
     await withClient([gdpr({ schemas, cipher })], async (bq, events) => {
       const seen: unknown[] = [];
-      bq.handle(URN, (data) => void seen.push(data["age"]), { bigint });
+      bq.handle(URN, (data) => void seen.push(data["age"]), bigint === undefined ? {} : { bigint });
       for (const _ of [1, 2]) await bq.publish(URN, { email: "a", age: 9007199254740993n });
       await bq.consume({ waitMs: 0 });
       assert.deepEqual(seen, [age, age]);
       const codes = events.flatMap((event) => event.type === "warning" ? [event.code] : []);
-      assert.deepEqual(codes, warnings);
+      assert.deepEqual(codes, []);
     });
   });
 }

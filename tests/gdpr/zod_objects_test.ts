@@ -42,11 +42,28 @@ async function isEncrypted(
   return !bodies[0]!.includes(STREET);
 }
 
-test("an object marked with .check(z.meta()) is encrypted, and exports the same schema as with .meta()", async () => {
-  const exportOf = (to: z.ZodType) => jsonSchemaOf(defineMessage(URN, z.object({ to })));
+test("an object marked with .check(z.meta()) is encrypted, and has the mark where .meta() puts it", async () => {
+  const exported = jsonSchemaOf(defineMessage(URN, z.object({ to: Address })));
+  const withMeta = z.toJSONSchema(z.object({ to: Unmarked.meta(MARK) }), { io: "input" });
   assert.equal(await isEncrypted(Address), true);
-  assert.deepEqual(exportOf(Address), exportOf(Unmarked.meta(MARK)));
+  assert.equal(await isEncrypted(Address.describe("where to").optional()), true);
+  assert.deepEqual(exported["properties"], withMeta.properties);
 });
+
+const MARKED_BY_META: Readonly<Record<string, z.ZodType>> = {
+  "an object": Unmarked.meta(MARK),
+  "a refined, optional object": Unmarked.meta(MARK).refine(() => true).optional(),
+  "an object with other metadata from a check": Unmarked.check(z.meta({ title: "a" })).meta(MARK),
+};
+
+for (const [what, to] of Object.entries(MARKED_BY_META)) {
+  test(`the export refuses ${what} that is marked with .meta(), and advises .check()`, () => {
+    assert.throws(() => jsonSchemaOf(defineMessage(URN, z.object({ to }))), {
+      code: "invalid_option",
+      message: /the object at 'to' .*\.check\(z\.meta\(/,
+    });
+  });
+}
 
 const KEEPING_VARIANTS: Readonly<Record<string, Variant>> = {
   strict: (object) => object.strict(),
@@ -59,7 +76,7 @@ const KEEPING_VARIANTS: Readonly<Record<string, Variant>> = {
 };
 
 for (const [method, derive] of Object.entries(KEEPING_VARIANTS)) {
-  test(`.${method}() keeps a mark from .check(z.meta()), but drops one from .meta()`, async () => {
+  test(`.${method}() keeps a mark from .check(z.meta()), but drops one from an unlisted .meta()`, async () => {
     assert.equal(await isEncrypted(derive(Address)), true);
     assert.equal(await isEncrypted(derive(Unmarked.meta(MARK))), false);
   });

@@ -120,6 +120,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "api/event_json.ts",
     "api/events.ts",
     "api/internals.ts",
+    "api/marks.ts",
     "api/message.ts",
     "api/options.ts",
     "api/plugin.ts",

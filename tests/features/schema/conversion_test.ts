@@ -17,7 +17,6 @@ import { join } from "node:path";
 import { BabelQueue, defineMessage, memory, type MessageDefinition } from "@bq/core";
 import { z } from "zod";
 import { text } from "../../fixtures/bytes.ts";
-import { captureConsoleWarnings } from "../../fixtures/client.ts";
 import { OrdersCreated, UsersCreated } from "../../../examples/contracts/contracts.ts";
 import { AesGcmCipher, gdpr, sensitivePaths } from "../../../gdpr/mod.ts";
 import {
@@ -135,12 +134,9 @@ test("jsonSchemaOf() replaces a recursive reference with an empty schema", () =>
 // Each reference counts as 1,000 subschemas: itself, its target and the target's 998 fields. With
 // the root, 249 references stay below the limit of 250,000, and 250 exceed it.
 for (
-  const { references, warns } of [{ references: 249, warns: false }, {
-    references: 250,
-    warns: true,
-  }]
+  const { references, fits } of [{ references: 249, fits: true }, { references: 250, fits: false }]
 ) {
-  test(`jsonSchemaOf() inlines ${references} references to a large model, ${warns ? "and warns once" : "without a warning"}`, async () => {
+  test(`jsonSchemaOf() ${fits ? "inlines" : "refuses"} ${references} references to a large model`, () => {
     const objectOf = (count: number, field: JsonSchema): JsonSchema => ({
       properties: Object.fromEntries(Array.from({ length: count }, (_, n) => [`f${n}`, field])),
     });
@@ -150,13 +146,12 @@ for (
       $defs: { model },
     });
 
-    let converted: unknown;
-    const warnings = await captureConsoleWarnings(() =>
-      void (converted = jsonSchemaOf(definition))
-    );
-
-    assert.equal(warnings.length, warns ? 1 : 0);
-    for (const warning of warnings) assert.match(warning, /'urn:babel:users:created'.*flat schema/);
+    if (!fits) {
+      const message = /'urn:babel:users:created'.*flat schema/;
+      assert.throws(() => jsonSchemaOf(definition), { code: "unsupported", message });
+      return;
+    }
+    const converted = jsonSchemaOf(definition);
     // A failing `deepEqual` would print megabytes.
     const isInlined = JSON.stringify(converted) === JSON.stringify(objectOf(references, model));
     assert.ok(isInlined, "the export does not have the whole model in place of each reference");

@@ -11,6 +11,8 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import process from "node:process";
 import { BabelQueue } from "@bq/core";
+import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
+import { mapProvider } from "@bq/core/schema";
 import { redrive } from "@bq/core/redrive";
 import { redis } from "@bq/redis";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
@@ -54,4 +56,40 @@ test(
     }
   },
   { ignore },
+);
+
+test(
+  "the guide's Python worker decrypts a field",
+  async () => {
+    const { url } = broker();
+    const urn = "urn:babel:users:created";
+    const key = btoa("k".repeat(32));
+    const code = codeOfManual("guides", "Decrypt a field in Python", "python")
+      .replace(/redis:\/\/[^"]+/, url);
+    const env = {
+      ...process.env,
+      PYTHONPATH: await python("rooms"),
+      PYTHONUTF8: "1",
+      QUEUE_KEY: key,
+    };
+    const service = spawn("python3", ["-B", "-u", "-c", code], {
+      env,
+      stdio: ["ignore", "pipe", "ignore"],
+    });
+    const exited = once(service, "close");
+    let output = "";
+    service.stdout.setEncoding("utf8").on("data", (chunk) => output += chunk);
+    const schemas = mapProvider({ [urn]: { properties: { email: { "x-gdpr-sensitive": true } } } });
+    const bq = new BabelQueue(redis(url), { queue: "users" });
+    bq.use(gdpr({ schemas, cipher: new AesGcmCipher(key) }));
+    try {
+      await bq.publish(urn, { id: 7, email: "zoë@example.com" });
+      await eventually(() => assert.equal(output, "zoë@example.com\n"), { timeoutMs: 60_000 });
+    } finally {
+      service.kill("SIGKILL");
+      await exited;
+      await bq.close();
+    }
+  },
+  { ignore: ignore || await absentPython("rooms") },
 );

@@ -1,0 +1,179 @@
+/**
+ * Refuses a publish or a delivery in which a _mark_ (the keyword `x-gdpr-sensitive`) would be void.
+ *
+ * A field is _covered_ if one of the client's `gdpr` plugins marks it, or marks a field around it.
+ * A plugin that only decrypts counts, because it is the first step of a rollout. A field that is
+ * not covered is never encrypted instead, because running workers would mistake the ciphertext for
+ * the value.
+ *
+ * @module
+ */
+
+import { BabelQueueError, DecryptError } from "../core/errors.ts";
+import { isExportOf } from "../features/schema/standard.ts";
+import {
+  type Encryption,
+  type FieldKeys,
+  markPolicyOf,
+  type MessageOrigin,
+  missingPluginError,
+} from "../runtime/api/marks.ts";
+import type { StandardSchema } from "../runtime/api/message.ts";
+import { isMarked, marksOfValidator } from "./definition_marks.ts";
+import { hasField } from "./hidden_fields.ts";
+import { formatKeys, keysOf, type MarkedValue, markedValues, pathOf } from "./marked_values.ts";
+import type { Marks } from "./places.ts";
+import { hasUndeclaredShape, jsonTypeOf } from "./shapes.ts";
+
+/** The role of a `gdpr` plugin, with the member that the client's other `gdpr` plugins use. */
+export interface PluginEncryption extends Encryption {
+  /** Returns the marks of a URN's schema, or `undefined` if the plugin has no such schema. */
+  loadMarks(urn: string): Promise<Marks | undefined>;
+}
+
+/** A message as one `gdpr` plugin sees it. */
+export interface CheckedMessage {
+  readonly urn: string;
+  /** Missing if a tool calls the plugin without a client. */
+  readonly origin: MessageOrigin | undefined;
+  readonly plugin: PluginEncryption;
+  /** The plugin's own marks for the URN. */
+  readonly marks: Marks | undefined;
+  /** Returns the payload. A publish decodes it on first use. */
+  readData(): unknown;
+}
+
+const WAIVER = "or list the message in allowUnencrypted()";
+
+/**
+ * Throws if a publish would send personal data unencrypted.
+ *
+ * @param escapedFields The fields whose type escapes the plugin's own marks.
+ */
+export async function checkPublish(
+  message: CheckedMessage,
+  escapedFields: readonly MarkedValue[],
+): Promise<void> {
+  const { urn, origin, plugin } = message;
+  const { isWaived, isMarkedInRegistry, encryptions } = markPolicyOf(origin?.plugins ?? [], urn);
+  if (isWaived) return;
+  const coverage = new Coverage(message, encryptions);
+  // Each plugin checks its own marks. The first one to see the data also checks the rest.
+  const isFirst = plugin === (encryptions.find(({ encrypts }) => encrypts) ?? encryptions[0]);
+  const validator = isFirst ? otherValidatorOf(message) : undefined;
+  const needsSchema = isFirst && message.marks === undefined &&
+    (isMarkedInRegistry || (validator !== undefined && isMarked(validator)));
+  if (needsSchema && !await coverage.isUrnKnown()) throw missingPluginError("publish", urn, true);
+
+  const suspects = [...escapedFields];
+  const definitionMarks = validator && marksOfValidator(validator);
+  if (definitionMarks?.root !== undefined) {
+    const fields = markedValues(definitionMarks.root, message.readData(), false, (field) => {
+      if (hasUndeclaredShape(field, definitionMarks.graph)) suspects.push(field);
+    });
+    const field = await coverage.findUncovered(fields, keysOf);
+    if (field !== undefined) {
+      throw new BabelQueueError(
+        "invalid_option",
+        `Cannot publish '${urn}': ${describeUnlistedMark(field)}. See ` +
+          "docs/guides/gdpr.md#add-a-mark-later",
+      );
+    }
+  }
+
+  const escaped = suspects.length > 0 && await coverage.findUncovered(suspects, keysOf);
+  if (escaped) {
+    throw new BabelQueueError(
+      "invalid_data",
+      `Cannot publish '${urn}': '${pathOf(escaped)}' would be sent unencrypted, because its ` +
+        `value has the type '${jsonTypeOf(escaped)}' and the schema's marks apply only to other ` +
+        `types. Convert the value before you publish it, ${WAIVER}`,
+    );
+  }
+
+  if (!isFirst || !origin?.hiddenFields?.length) return;
+  // An outer plugin may have removed a field.
+  const sentFields = origin.hiddenFields.filter((keys) => hasField(message.readData(), keys));
+  const hidden = await coverage.findUncovered(sentFields, (keys) => keys);
+  if (hidden !== undefined) {
+    throw new BabelQueueError(
+      "invalid_data",
+      `Cannot publish '${urn}': '${formatKeys(hidden)}' would be sent unencrypted, although the ` +
+        "schema does not declare it and handlers do not receive it. Remove the field, declare " +
+        "it, or use a schema that keeps unknown fields, such as z.looseObject()",
+    );
+  }
+}
+
+/**
+ * Rejects if the handler's definition marks a field that no plugin has decrypted. Ciphertext cannot
+ * be told from other text, so the value does not matter. Returns `undefined` if there is nothing to
+ * check.
+ */
+export function checkDelivery(message: CheckedMessage): Promise<void> | undefined {
+  const { urn, origin, plugin } = message;
+  const validator = otherValidatorOf(message);
+  const root = validator && marksOfValidator(validator)?.root;
+  if (root === undefined) return undefined;
+  const { isWaived, encryptions } = markPolicyOf(origin!.plugins, urn);
+  // Only the innermost plugin sees the fields inside everything that the others have decrypted.
+  if (isWaived || plugin !== encryptions.at(-1)) return undefined;
+  const fields = markedValues(root, message.readData());
+  return new Coverage(message, encryptions).findUncovered(fields, keysOf).then((field) => {
+    if (field === undefined) return;
+    throw new DecryptError(`Cannot decrypt '${urn}': ${describeUnlistedMark(field)}`);
+  });
+}
+
+function describeUnlistedMark(field: MarkedValue): string {
+  return `its definition marks '${pathOf(field)}' for encryption, but no schema of gdpr() does. ` +
+    `Put this definition or its mark in 'schemas', ${WAIVER}`;
+}
+
+/** Returns the validator of the message's definition, unless the plugin's schema came from it. */
+function otherValidatorOf({ origin, marks }: CheckedMessage): StandardSchema | undefined {
+  const validator = origin?.definition?.schema;
+  return validator && marks && isExportOf(marks.graph.root, validator) ? undefined : validator;
+}
+
+/** Finds out which fields are covered. It asks other plugins only if this one's marks fall short. */
+class Coverage {
+  readonly #message: CheckedMessage;
+  readonly #encryptions: readonly Encryption[];
+  #otherMarks: Promise<(Marks | undefined)[]> | undefined;
+
+  constructor(message: CheckedMessage, encryptions: readonly Encryption[]) {
+    this.#message = message;
+    this.#encryptions = encryptions;
+  }
+
+  /** Returns true if any plugin has a schema for the message's URN. */
+  async isUrnKnown(): Promise<boolean> {
+    return this.#message.marks !== undefined || (await this.#loadOtherMarks()).some(Boolean);
+  }
+
+  async findUncovered<Field>(
+    fields: readonly Field[],
+    getKeys: (field: Field) => FieldKeys,
+  ): Promise<Field | undefined> {
+    const remaining = fields.filter((field) => !covers(this.#message.marks, getKeys(field)));
+    if (remaining.length === 0) return undefined;
+    const otherMarks = await this.#loadOtherMarks();
+    return remaining.find((field) => !otherMarks.some((marks) => covers(marks, getKeys(field))));
+  }
+
+  #loadOtherMarks(): Promise<(Marks | undefined)[]> {
+    const { urn, plugin } = this.#message;
+    const others = this.#encryptions.filter((other) => other !== plugin) as PluginEncryption[];
+    return this.#otherMarks ??= Promise.all(others.map((other) => other.loadMarks(urn)));
+  }
+}
+
+function covers(marks: Marks | undefined, keys: FieldKeys): boolean {
+  let place = marks?.root;
+  for (const key of keys) {
+    place = typeof key === "number" ? place?.item(key) : place?.member(key);
+    if (place?.marked) return true;
+  }
+  return false;
+}

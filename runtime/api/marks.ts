@@ -1,0 +1,164 @@
+/**
+ * Refuses a marked message on a client that has no plugin to encrypt or decrypt it.
+ *
+ * A _mark_ is the schema keyword `x-gdpr-sensitive`. Three built-in plugins have a _role_ in
+ * deciding what happens to marks: `gdpr` applies them, `schema` may know of more, and
+ * `allowUnencrypted` waives them.
+ *
+ * Every client includes this file, so it only searches a schema for any mark. Locating the marked
+ * fields needs much more code, which comes with the `gdpr` plugin.
+ *
+ * @module
+ */
+
+import { BabelQueueError } from "../../core/errors.ts";
+import { orUndefined } from "../../core/thrown.ts";
+import type { MessageDefinition, StandardSchema } from "./message.ts";
+import { MARK_ROLE, type Plugin } from "./plugin.ts";
+
+/** The keyword that marks personal data. */
+export const MARK = "x-gdpr-sensitive";
+
+/** The names and indexes that lead from a payload's root to one of its values. */
+export type FieldKeys = readonly (string | number)[];
+
+/** What a plugin stores under `MARK_ROLE`. */
+export interface MarkRole {
+  /** The URNs of `allowUnencrypted`. */
+  readonly allowedUrns?: ReadonlySet<string>;
+  /** The URNs whose schemas had a mark when the `schema` plugin last read them. */
+  readonly markedUrns?: ReadonlySet<string>;
+  readonly encryption?: Encryption;
+}
+
+/** What a client needs from a `gdpr` plugin. */
+export interface Encryption {
+  /** False if the plugin only decrypts, and so has no `publish` hook. */
+  readonly encrypts: boolean;
+  /** Returns false if the plugin certainly has no schema for the URN. It asks no provider. */
+  mayKnow(urn: string): boolean;
+  /** Returns true if a schema has a mark. It finds more marks than the client's own search. */
+  isMarked(schema: StandardSchema): boolean;
+  /** Returns false if the validator's output certainly has every field of `data`. */
+  mayHideFields(data: unknown, output: unknown): boolean;
+  /** Lists the fields of the JSON `data` that are neither declared nor in the output. */
+  findHiddenFields(schema: StandardSchema, data: unknown, output: unknown): FieldKeys[];
+  /** Throws if a publish would void a mark. A plugin that encrypts does this in its own hook. */
+  checkPublish(urn: string, data: unknown, origin: MessageOrigin): Promise<void>;
+}
+
+/** What the `gdpr` plugin needs to know about a message, beyond its public context. */
+export interface MessageOrigin {
+  /** The definition that the message is published or handled with, if any. */
+  readonly definition?: MessageDefinition<unknown, unknown> | undefined;
+  /** All plugins of the client. */
+  readonly plugins: readonly Plugin[];
+  /** In a publish, the caller's fields that are neither declared nor in the validator's output. */
+  readonly hiddenFields?: readonly FieldKeys[] | undefined;
+}
+
+/** What a client's active plugins do with the marks of one URN. */
+export interface MarkPolicy {
+  /** True if the URN is listed in `allowUnencrypted`. */
+  readonly isWaived: boolean;
+  readonly isMarkedInRegistry: boolean;
+  /** The `gdpr` plugins, outermost first. */
+  readonly encryptions: readonly Encryption[];
+}
+
+/** Combines the roles of a client's active plugins. */
+export function markPolicyOf(plugins: readonly Plugin[], urn: string): MarkPolicy {
+  const policy = { isWaived: false, isMarkedInRegistry: false, encryptions: [] as Encryption[] };
+  for (const plugin of plugins) {
+    const role = (plugin as { readonly [MARK_ROLE]?: MarkRole })[MARK_ROLE];
+    if (role === undefined || plugin.active?.() === false) continue;
+    if (role.allowedUrns?.has(urn)) policy.isWaived = true;
+    if (role.markedUrns?.has(urn)) policy.isMarkedInRegistry = true;
+    if (role.encryption) policy.encryptions.push(role.encryption);
+  }
+  return policy;
+}
+
+/** Returns a property to spread into a plugin, which gives it a role. */
+export function markRole(role: MarkRole): object {
+  return { [MARK_ROLE]: role };
+}
+
+/**
+ * Throws if a message is marked, and no plugin knows its URN.
+ *
+ * @param transportName The transport that carries the message, or undefined if it is pushed. Data
+ *   on `memory()` never leaves the process, so a unit test without `gdpr` needs no key.
+ */
+export function assertMarksHavePlugin(
+  action: "publish" | "handle",
+  urn: string,
+  schema: StandardSchema | undefined,
+  { isWaived, isMarkedInRegistry, encryptions }: MarkPolicy,
+  transportName: string | undefined,
+): void {
+  if (isWaived || encryptions.some((encryption) => encryption.mayKnow(urn))) return;
+  const [encryption] = encryptions;
+  if (encryption === undefined && transportName === "memory") return;
+  const isMarked = encryption?.isMarked ?? exportHasMark;
+  if (isMarkedInRegistry || (schema !== undefined && isMarked(schema))) {
+    throw missingPluginError(action, urn, encryption !== undefined);
+  }
+}
+
+/** Creates the error for a marked message whose URN no `gdpr` plugin knows. */
+export function missingPluginError(action: string, urn: string, hasGdpr: boolean): Error {
+  const problem = hasGdpr
+    ? "gdpr() has no schema for this URN. Add it to 'schemas'"
+    : "the client has no gdpr() plugin. Add the plugin";
+  return new BabelQueueError(
+    "invalid_option",
+    `Cannot ${action} '${urn}': its schema marks fields for encryption, but ${problem}, or list ` +
+      "the message in allowUnencrypted(). See " +
+      "docs/guides/gdpr.md#turn-encryption-on-while-messages-are-queued",
+  );
+}
+
+const searchResults: WeakMap<StandardSchema, boolean> = new WeakMap();
+
+/** Asks zod, valibot and arktype, in this order, to skip what JSON Schema cannot express. */
+const LENIENT_EXPORT = {
+  target: "draft-07",
+  libraryOptions: {
+    unrepresentable: "any",
+    errorMode: "ignore",
+    fallback: ({ base }: { readonly base: unknown }): unknown => base,
+  },
+};
+
+/** Searches the JSON Schemas of a validator's input and output, once for each validator. */
+function exportHasMark(schema: StandardSchema): boolean {
+  let hasMark = searchResults.get(schema);
+  if (hasMark === undefined) {
+    const { vendor, jsonSchema } = schema["~standard"] as {
+      readonly vendor: string;
+      readonly jsonSchema?: Record<"input" | "output", (options: object) => unknown>;
+    };
+    hasMark = containsMark([
+      orUndefined(() => jsonSchema?.input(LENIENT_EXPORT)),
+      orUndefined(() => jsonSchema?.output(LENIENT_EXPORT)),
+      // A valibot schema may have no converter, but it keeps its metadata in plain objects.
+      vendor === "valibot" && schema,
+    ]);
+    searchResults.set(schema, hasMark);
+  }
+  return hasMark;
+}
+
+/** Returns true if `root`, or any object inside it, has a mark. */
+export function containsMark(root: object): boolean {
+  // The loop also visits the values that it adds.
+  const values = new Set<unknown>([root]);
+  for (const value of values) {
+    if (typeof value !== "object" || value === null) continue;
+    const mark = (value as Record<string, unknown>)[MARK];
+    if (mark === true || (typeof mark === "string" && mark !== "")) return true;
+    for (const inner of Object.values(value)) values.add(inner);
+  }
+  return false;
+}

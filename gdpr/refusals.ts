@@ -14,7 +14,7 @@ import { isExportOf } from "../features/schema/standard.ts";
 import {
   type Encryption,
   type FieldKeys,
-  markPolicyOf,
+  markSupportOf,
   type MessageOrigin,
   missingPluginError,
 } from "../runtime/api/marks.ts";
@@ -55,7 +55,7 @@ export async function checkPublish(
   escapedFields: readonly MarkedValue[],
 ): Promise<void> {
   const { urn, origin, plugin } = message;
-  const { isWaived, isMarkedInRegistry, encryptions } = markPolicyOf(origin?.plugins ?? [], urn);
+  const { isWaived, isMarkedInRegistry, encryptions } = markSupportOf(origin?.plugins ?? [], urn);
   if (isWaived) return;
   const coverage = new Coverage(message, encryptions);
   // Each plugin checks its own marks. The first one to see the data also checks the rest.
@@ -115,7 +115,7 @@ export function checkDelivery(message: CheckedMessage): Promise<void> | undefine
   const validator = otherValidatorOf(message);
   const root = validator && marksOfValidator(validator)?.root;
   if (root === undefined) return undefined;
-  const { isWaived, encryptions } = markPolicyOf(origin!.plugins, urn);
+  const { isWaived, encryptions } = markSupportOf(origin!.plugins, urn);
   // Only the innermost plugin sees the fields inside everything that the others have decrypted.
   if (isWaived || plugin !== encryptions.at(-1)) return undefined;
   const fields = markedValues(root, message.readData());

@@ -58,7 +58,7 @@ export interface MessageOrigin {
 }
 
 /** What a client's active plugins do with the marks of one URN. */
-export interface MarkPolicy {
+export interface MarkSupport {
   /** True if the URN is listed in `allowUnencrypted`. */
   readonly isWaived: boolean;
   readonly isMarkedInRegistry: boolean;
@@ -67,16 +67,16 @@ export interface MarkPolicy {
 }
 
 /** Combines the roles of a client's active plugins. */
-export function markPolicyOf(plugins: readonly Plugin[], urn: string): MarkPolicy {
-  const policy = { isWaived: false, isMarkedInRegistry: false, encryptions: [] as Encryption[] };
+export function markSupportOf(plugins: readonly Plugin[], urn: string): MarkSupport {
+  const support = { isWaived: false, isMarkedInRegistry: false, encryptions: [] as Encryption[] };
   for (const plugin of plugins) {
     const role = (plugin as { readonly [MARK_ROLE]?: MarkRole })[MARK_ROLE];
     if (role === undefined || plugin.active?.() === false) continue;
-    if (role.allowedUrns?.has(urn)) policy.isWaived = true;
-    if (role.markedUrns?.has(urn)) policy.isMarkedInRegistry = true;
-    if (role.encryption) policy.encryptions.push(role.encryption);
+    if (role.allowedUrns?.has(urn)) support.isWaived = true;
+    if (role.markedUrns?.has(urn)) support.isMarkedInRegistry = true;
+    if (role.encryption) support.encryptions.push(role.encryption);
   }
-  return policy;
+  return support;
 }
 
 /** Returns a property to spread into a plugin, which gives it a role. */
@@ -94,7 +94,7 @@ export function assertMarksHavePlugin(
   action: "publish" | "handle",
   urn: string,
   schema: StandardSchema | undefined,
-  { isWaived, isMarkedInRegistry, encryptions }: MarkPolicy,
+  { isWaived, isMarkedInRegistry, encryptions }: MarkSupport,
   transportName: string | undefined,
 ): void {
   if (isWaived || encryptions.some((encryption) => encryption.mayKnow(urn))) return;

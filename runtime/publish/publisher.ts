@@ -34,7 +34,7 @@ import type { Connection } from "../connection/connection.ts";
 import type { CompanionSlot, Publishable } from "../delivery/companion_link.ts";
 import type { EventHub } from "../api/events.ts";
 import type { EncodedMessage } from "../api/internals.ts";
-import { assertMarksHavePlugin, type FieldKeys, markPolicyOf } from "../api/marks.ts";
+import { assertMarksHavePlugin, type FieldKeys, markSupportOf } from "../api/marks.ts";
 import { isDefinition, type MessageDefinition, queueOf } from "../api/message.ts";
 import { activePlugins, type PayloadCheck, type Plugin } from "../api/plugin.ts";
 import { PublishDeadline } from "./publish_deadline.ts";
@@ -448,17 +448,17 @@ export class Publisher {
     const validation = deadline.runBeforeSend(async () => {
       // The body has the URN without surrounding whitespace.
       const sentUrn = trimAscii(urn);
-      let policy = markPolicyOf(plugins, sentUrn);
-      if (definition) hiddenFields = await validateData(definition, data, encoding, policy);
+      let support = markSupportOf(plugins, sentUrn);
+      if (definition) hiddenFields = await validateData(definition, data, encoding, support);
       if (checks.length > 0) {
         await checkPayload(checks, await encoding);
         // The `schema` plugin has just read the URN's schema, which may have a mark.
-        policy = markPolicyOf(plugins, sentUrn);
+        support = markSupportOf(plugins, sentUrn);
       }
       const transportName = this.#env.transport.name;
-      assertMarksHavePlugin("publish", sentUrn, definition?.schema, policy, transportName);
-      const [encryption] = policy.encryptions;
-      if (encryption && !policy.encryptions.some(({ encrypts }) => encrypts)) {
+      assertMarksHavePlugin("publish", sentUrn, definition?.schema, support, transportName);
+      const [encryption] = support.encryptions;
+      if (encryption && !support.encryptions.some(({ encrypts }) => encrypts)) {
         const payload = decodePayload(await encoding);
         await encryption.checkPublish(sentUrn, payload, { definition, plugins });
       }

@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { FieldKeys, MarkPolicy } from "../api/marks.ts";
+import type { FieldKeys, MarkSupport } from "../api/marks.ts";
 import { type MessageDefinition, outputOf, validate } from "../api/message.ts";
 import { survivesJson, validateJsonForm } from "./json_form.ts";
 import { decodePayload, type Encoded } from "./publish_plugins.ts";
@@ -20,7 +20,7 @@ export async function validateData(
   definition: MessageDefinition<unknown, unknown>,
   data: unknown,
   encoding: Promise<Encoded>,
-  { isWaived, encryptions }: MarkPolicy,
+  { isWaived, encryptions }: MarkSupport,
 ): Promise<readonly FieldKeys[] | undefined> {
   const encryption = isWaived ? undefined : encryptions.find(({ encrypts }) => encrypts);
   const isUnchangedByJson = survivesJson(data);

@@ -9,7 +9,8 @@
  * @level short
  */
 
-import { BabelQueue, defineMessage, memory, type StandardSchema } from "@bq/core";
+import { BabelQueue, defineMessage, memory } from "@bq/core";
+import type { StandardSchema } from "@bq/core/types";
 import { BabelPublisher } from "@bq/core/edge";
 import { gdpr, sensitivePaths } from "@bq/core/gdpr";
 import { jsonSchemaOf, schema } from "@bq/core/schema";

@@ -8,18 +8,12 @@
  * @level short
  */
 
-import {
-  BabelQueue,
-  defineMessage,
-  memory,
-  type Plugin,
-  type StandardSchema,
-  type Transport,
-} from "@bq/core";
+import { BabelQueue, defineMessage, memory, type Plugin, type Transport } from "@bq/core";
 import { BabelPublisher } from "@bq/core/edge";
 import { AesGcmCipher, allowUnencrypted, gdpr } from "@bq/core/gdpr";
 import { otel } from "@bq/core/otel";
 import { jsonSchemaOf, mapProvider, schema } from "@bq/core/schema";
+import type { StandardSchema } from "@bq/core/types";
 import { receiveMessages } from "@bq/core/webhook";
 import {
   BasicTracerProvider,

@@ -262,7 +262,9 @@ export function gdpr(
       if (hasUndeclaredShape(field, marks!.graph)) escapedFields.push(field);
     });
     const readData = (): unknown => message.data;
-    await checkPublish({ urn, origin: originOf(message), plugin, marks, readData }, escapedFields);
+    const origin = originOf(message);
+    const pendingCheck = checkPublish({ urn, origin, plugin, marks, readData }, escapedFields);
+    if (pendingCheck) await pendingCheck;
     if (data === undefined) return await next();
     await encryptFields(fields, outageAwareCipher.forMessage());
     return await next({ data });

@@ -46,11 +46,24 @@ export interface CheckedMessage {
 const WAIVER = "or list the message in allowUnencrypted()";
 
 /**
- * Throws if a publish would send personal data unencrypted.
+ * Rejects if a publish would send personal data unencrypted. Returns `undefined` if there is nothing
+ * to check, as for most publishes.
  *
  * @param escapedFields The fields whose type escapes the plugin's own marks.
  */
-export async function checkPublish(
+export function checkPublish(
+  message: CheckedMessage,
+  escapedFields: readonly MarkedValue[],
+): Promise<void> | undefined {
+  const { urn, origin, marks } = message;
+  const validator = otherValidatorOf(message);
+  const mayVoidMark = escapedFields.length > 0 || Boolean(origin?.hiddenFields?.length) ||
+    (validator !== undefined && isMarked(validator)) ||
+    (marks === undefined && markSupportOf(origin?.plugins ?? [], urn).isMarkedInRegistry);
+  return mayVoidMark ? refuseUncoveredFields(message, escapedFields) : undefined;
+}
+
+async function refuseUncoveredFields(
   message: CheckedMessage,
   escapedFields: readonly MarkedValue[],
 ): Promise<void> {

@@ -292,7 +292,7 @@ export function gdpr(
 
   return {
     name: "gdpr",
-    ...markRole({ encryption: plugin }),
+    ...markRole({ encryption: plugin, cipher }),
     // If a client gets this plugin twice, `watchRepeat` compares the two setups, and refuses to
     // encrypt a field twice with the same key.
     ...repeatCheck({ factory: "gdpr", setup, watch: watchRepeat, refuses: true }),

@@ -29,6 +29,8 @@ export interface MarkRole {
   /** The URNs whose schemas had a mark when the `schema` plugin last read them. */
   readonly markedUrns?: ReadonlySet<string>;
   readonly encryption?: Encryption;
+  /** The `gdpr` plugin's cipher. The command-line tool calls it to keep the literals of numbers. */
+  readonly cipher?: unknown;
 }
 
 /** What a client needs from a `gdpr` plugin. */

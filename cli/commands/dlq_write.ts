@@ -13,7 +13,6 @@ import { type FoundMessage, planDrop, planEdit, planRedrive } from "@bq/core/ope
 import { Once } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { loadApplication } from "../setup/application.ts";
-import { keepUneditedCiphertexts } from "../setup/encrypted_numbers.ts";
 import { examples, repeated } from "../terminal/arguments.ts";
 import { confirmBrowseForPlan } from "../steps/consent.ts";
 import { assertKeepsCiphertexts, clearTextWarnings } from "../files/clear_text.ts";
@@ -150,10 +149,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
           await application.check(urn, edited);
           const stored = await application.encrypt(urn, edited);
           const stages = { original: data, decrypted, edited, stored };
-          const encrypted = cipher === undefined
-            ? keepUneditedCiphertexts(stages) as JsonObject
-            : stored;
-          const exactStored = await application.withStoredLiterals(encrypted, exactEdited);
+          const exactStored = await application.withStoredLiterals(stored, exactEdited);
           if (options.notEncrypted) return exactStored;
           if (cipher !== undefined) await assertKeepsCiphertexts(stages, cipher);
           for (const warning of clearTextWarnings(stages)) {

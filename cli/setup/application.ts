@@ -19,11 +19,11 @@ import {
   type PublishContext,
 } from "@bq/core";
 import { type Cipher, gdpr } from "@bq/core/gdpr";
-import { definitionProvider, schema, type SchemaProvider } from "@bq/core/schema";
+import { schema, type SchemaProvider } from "@bq/core/schema";
 import { EXIT, UsageError } from "../terminal/exit.ts";
 import { restoreLiterals } from "../text/exact_numbers.ts";
 import { maskEncrypted, type Reveal } from "../text/secrets.ts";
-import { decryptLiterals, encryptLiterals } from "./encrypted_numbers.ts";
+import { cipherOf, decryptLiterals, encryptLiterals } from "./encrypted_numbers.ts";
 import type { Session } from "./session.ts";
 
 /** The config's `schemas`, and the plugin that the CLI creates to validate against them. */
@@ -48,13 +48,12 @@ export class Application {
     plugins: readonly (Plugin | Middleware)[],
     definitions: readonly MessageDefinition<unknown, unknown>[],
     schemas?: ConfiguredSchemas,
-    cipher?: Cipher,
   ) {
-    this.#cipher = cipher;
     this.#schemas = schemas;
     this.plugins = plugins;
     this.#definitions = definitions;
     this.#gdprPlugin = findPlugin(plugins, "gdpr");
+    this.#cipher = cipherOf(this.#gdprPlugin);
   }
 
   /** True if the config has a `cipher` or its own `gdpr` plugin. */
@@ -114,7 +113,7 @@ export class Application {
 
   /** Returns `encrypted` with the number literals of `exact`, also inside its ciphertexts. */
   async withStoredLiterals(encrypted: JsonObject, exact: JsonObject): Promise<JsonObject> {
-    const stored = this.encrypts
+    const stored = this.#cipher !== undefined
       ? await encryptLiterals(encrypted, exact, this.#cipher)
       : encrypted;
     return restoreLiterals(stored as JsonObject, exact);
@@ -125,19 +124,7 @@ export class Application {
    * see parsed numbers, and each number that they leave unchanged is sent with its literal.
    */
   pluginsToPublish(exact: JsonObject): (Plugin | Middleware)[] {
-    const gdprPlugin = this.#gdprPlugin;
-    const encryptExactly: Plugin["publish"] = (message, next) =>
-      gdprPlugin!.publish!(message, async (changes) => {
-        if (changes?.data === undefined) return await next(changes);
-        const exactInput = restoreLiterals(message.data, exact);
-        const data = await encryptLiterals(changes.data, exactInput, this.#cipher) as JsonObject;
-        return await next({ ...changes, data });
-      });
-    const plugins = this.plugins.map((plugin) =>
-      plugin === gdprPlugin && gdprPlugin.publish
-        ? { ...gdprPlugin, publish: encryptExactly }
-        : plugin
-    );
+    const plugins = this.plugins.map((plugin) => withExactEncryption(plugin, exact));
     return [...plugins, {
       name: "number literals",
       publish: (message, next) => next({ data: restoreLiterals(message.data, exact) }),
@@ -185,6 +172,20 @@ export class Application {
     });
     return encrypted;
   }
+}
+
+/** Makes a `gdpr` plugin encrypt the literals of `exact`. Other plugins are returned unchanged. */
+function withExactEncryption(plugin: Plugin | Middleware, exact: JsonObject): Plugin | Middleware {
+  const cipher = cipherOf(plugin);
+  if (cipher === undefined || typeof plugin === "function" || !plugin.publish) return plugin;
+  const publish: Plugin["publish"] = (message, next) =>
+    plugin.publish!(message, async (changes) => {
+      if (changes?.data === undefined) return await next(changes);
+      const exactInput = restoreLiterals(message.data, exact);
+      const data = await encryptLiterals(changes.data, exactInput, cipher) as JsonObject;
+      return await next({ ...changes, data });
+    });
+  return { ...plugin, publish };
 }
 
 /**
@@ -235,9 +236,9 @@ export async function loadApplication(session: Session): Promise<Application> {
           "fields to encrypt",
       );
     }
-    plugins.push(gdpr({ schemas: schemas ?? definitionProvider(definitions), cipher, onWarning }));
+    plugins.push(gdpr({ schemas: schemas ?? definitions, cipher, onWarning }));
   }
-  return new Application(plugins, definitions, configuredSchemas, cipher);
+  return new Application(plugins, definitions, configuredSchemas);
 }
 
 /**

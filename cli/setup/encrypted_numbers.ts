@@ -8,8 +8,8 @@
  * @module
  */
 
+import type { Middleware, Plugin } from "@bq/core";
 import type { Cipher } from "@bq/core/gdpr";
-import type { EditStages } from "../files/clear_text.ts";
 import {
   getOwnMember,
   isContainer,
@@ -18,6 +18,14 @@ import {
   withParsedNumbers,
 } from "../text/exact_numbers.ts";
 import { jsonText } from "../text/printable.ts";
+
+/** The key under which a built-in plugin describes its part in encryption. It is not exported. */
+const MARK_ROLE = Symbol.for("@bq/core/marks");
+
+/** Returns the cipher of a `gdpr` plugin, or undefined for any other plugin. */
+export function cipherOf(plugin: Plugin | Middleware | undefined): Cipher | undefined {
+  return (plugin as { [MARK_ROLE]?: { cipher?: Cipher } } | undefined)?.[MARK_ROLE]?.cipher;
+}
 
 /**
  * Returns `decrypted` with the literals that its encrypted fields have in their plaintexts.
@@ -43,49 +51,22 @@ export async function decryptLiterals(
  * Returns `encrypted` with a new ciphertext for each field whose literals parsing has changed.
  *
  * @param exact The same data before it was parsed and encrypted.
- * @throws {Error} if there is such a field, but no cipher.
  */
 export async function encryptLiterals(
   encrypted: unknown,
   exact: unknown,
-  cipher: Cipher | undefined,
-  path: string = "data",
+  cipher: Cipher,
 ): Promise<unknown> {
   if (typeof encrypted !== "string") {
     return await mapMembersInTurn(
       encrypted,
-      (member, name) =>
-        encryptLiterals(member, getOwnMember(exact, name), cipher, `${path}.${name}`),
+      (member, name) => encryptLiterals(member, getOwnMember(exact, name), cipher),
     );
   }
   if (typeof exact !== "object") return encrypted;
   const plaintext = jsonText(exact);
   if (plaintext === jsonText(withParsedNumbers(exact))) return encrypted;
-  if (cipher !== undefined) return await cipher.encrypt(new TextEncoder().encode(plaintext));
-  throw new Error(
-    `Cannot encrypt ${path}: the config's gdpr plugin would round or respell a number in it. ` +
-      "Set 'cipher' in the config instead of adding the plugin",
-  );
-}
-
-/**
- * Returns `stored` with the original ciphertext of each unedited field that contains a number. This
- * keeps its literals if the config has only a plugin, whose cipher the CLI cannot call.
- */
-export function keepUneditedCiphertexts(
-  { original, decrypted, edited, stored }: EditStages<unknown>,
-): unknown {
-  if (typeof original === "string" && typeof stored === "string") {
-    return holdsNumber(decrypted) && jsonText(decrypted) === jsonText(edited) ? original : stored;
-  }
-  if (!isContainer(stored)) return stored;
-  return mapMembers(stored, (member, name) =>
-    keepUneditedCiphertexts({
-      original: getOwnMember(original, name),
-      decrypted: getOwnMember(decrypted, name),
-      edited: getOwnMember(edited, name),
-      stored: member,
-    }));
+  return await cipher.encrypt(new TextEncoder().encode(plaintext));
 }
 
 function holdsNumber(value: unknown): boolean {

@@ -88,34 +88,26 @@ test("publish sends the typed literals, and gives the schema parsed numbers", as
   assert.equal(await sentData(shop), data);
 });
 
-test("publish keeps the literals inside an encrypted field", async () => {
-  const shop = new Shop({ cipher, schemas });
-  assertExitCode(await shop.bq(["publish", ORDER, `{"pay":{"sum":${LONG}},"rate":2.0}`]));
-  assert.equal(await sentPlaintext(shop), `{"sum":${LONG}}`);
-  assert.match((await sentData(shop))!, /"rate":2\.0}$/);
-});
+const ENCRYPTING_CONFIGS: Record<string, Config> = {
+  "a cipher": { cipher, schemas },
+  "the gdpr plugin": { plugins: [gdpr({ cipher, schemas })] },
+};
 
-test("dlq edit keeps the literals inside an encrypted field", async () => {
-  const pay = await cipher.encrypt(new TextEncoder().encode(`{"sum":${LONG},"rate":1}`));
-  const shop = await shopWithDeadLetter(JSON.stringify({ pay }), { cipher, schemas });
-  assertExitCode(await shop.bq("dlq edit orders.dlq --yes --set pay.rate=2.0"));
-  assert.equal(await sentPlaintext(shop), `{"sum":${LONG},"rate":2.0}`);
-});
+for (const [setup, config] of Object.entries(ENCRYPTING_CONFIGS)) {
+  test(`with ${setup}, publish keeps the literals inside an encrypted field`, async () => {
+    const shop = new Shop(config);
+    assertExitCode(await shop.bq(["publish", ORDER, `{"pay":{"sum":${LONG}},"rate":2.0}`]));
+    assert.equal(await sentPlaintext(shop), `{"sum":${LONG}}`);
+    assert.match((await sentData(shop))!, /"rate":2\.0}$/);
+  });
 
-test("with only the gdpr plugin, publish refuses a number that encryption would round", async () => {
-  const shop = new Shop({ plugins: [gdpr({ cipher, schemas })] });
-  const { stderr } = await shop.bq(["publish", ORDER, `{"pay":${LONG}}`]);
-  assert.match(stderr, /Cannot encrypt data\.pay: .*Set 'cipher'/);
-  assert.deepEqual(await shop.bodies("orders"), []);
-});
-
-test("with only the gdpr plugin, dlq edit keeps an encrypted number that it does not touch", async () => {
-  const pay = await cipher.encrypt(new TextEncoder().encode(LONG));
-  const config = { plugins: [gdpr({ cipher, schemas })] };
-  const shop = await shopWithDeadLetter(JSON.stringify({ pay }), config);
-  assertExitCode(await shop.bq("dlq edit orders.dlq --yes --set rate=2"));
-  assert.equal(await sentPlaintext(shop), LONG);
-});
+  test(`with ${setup}, dlq edit keeps the literals inside an encrypted field`, async () => {
+    const pay = await cipher.encrypt(new TextEncoder().encode(`{"sum":${LONG},"n":1.0,"rate":1}`));
+    const shop = await shopWithDeadLetter(JSON.stringify({ pay }), config);
+    assertExitCode(await shop.bq("dlq edit orders.dlq --yes --set pay.rate=2.0"));
+    assert.equal(await sentPlaintext(shop), `{"sum":${LONG},"n":1.0,"rate":2.0}`);
+  });
+}
 
 const EDITOR_EDITS = [
   { stored: '{"a":1}', from: "1", to: "1.0", sent: '{"a":1.0}' },

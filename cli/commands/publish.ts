@@ -50,12 +50,11 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
         "the data",
         (await session.config()).options?.limits,
       );
-      const data = withParsedNumbers(exactData);
       const headers = Object.fromEntries(
         (header ?? []).map((pair) => parseNameValue(pair, "--header")),
       );
       const application = await loadApplication(session);
-      await application.check(urn, data);
+      const data = await application.check(urn, withParsedNumbers(exactData));
       if (dryRun) {
         await rehearsePublish(application, urn, data);
         // Encrypt and discard the result, so that a dry run also reports encryption errors.

@@ -21,7 +21,7 @@ import {
 import { type Cipher, gdpr } from "@bq/core/gdpr";
 import { schema, type SchemaProvider } from "@bq/core/schema";
 import { EXIT, UsageError } from "../terminal/exit.ts";
-import { restoreLiterals } from "../text/exact_numbers.ts";
+import { restoreLiterals, switchLongIntegers } from "../text/exact_numbers.ts";
 import { maskEncrypted, type Reveal } from "../text/secrets.ts";
 import { cipherOf, decryptLiterals, encryptLiterals } from "./encrypted_numbers.ts";
 import type { Session } from "./session.ts";
@@ -83,17 +83,29 @@ export class Application {
     return urnSchema !== undefined && urnSchema !== null;
   }
 
-  /** Throws unless the URN's definition and every plugin accept the unencrypted data. */
-  async check(urn: string, data: unknown): Promise<void> {
+  /**
+   * Throws unless the URN's definition and every plugin accept the unencrypted data. Returns the
+   * accepted data: as in a worker, a long integer has the type that the definition wants, if both
+   * types print alike.
+   */
+  async check<Data>(urn: string, data: Data): Promise<Data> {
     const definition = this.definitionOf(urn);
-    const [issue] = (await definition?.schema["~standard"].validate(data))?.issues ?? [];
-    if (issue !== undefined) {
-      const path = issue.path?.map((part) => String(typeof part === "object" ? part.key : part));
-      throw new InvalidPayloadError(urn, `${path?.join(".") || "<root>"}: ${issue.message}`);
+    const issues = await findIssues(definition, data);
+    if (issues.length > 0) {
+      data = switchLongIntegers(data, issues.map(({ path }) => path)) as Data;
+      const remaining = await findIssues(definition, data);
+      if (remaining.length > 0) {
+        // A switch can change a field's issue, so prefer the original one for that field.
+        const [issue] = remaining;
+        const { path, message } = issues.find(({ path }) => `${path}` === `${issue!.path}`) ??
+          issue!;
+        throw new InvalidPayloadError(urn, `${path.join(".") || "<root>"}: ${message}`);
+      }
     }
     for (const plugin of this.plugins) {
       if (typeof plugin !== "function") await plugin.check?.(urn, data);
     }
+    return data;
   }
 
   /** Returns the data decrypted, for display. */
@@ -172,6 +184,17 @@ export class Application {
     });
     return encrypted;
   }
+}
+
+async function findIssues(
+  definition: MessageDefinition<unknown, unknown> | undefined,
+  data: unknown,
+): Promise<{ readonly path: string[]; readonly message: string }[]> {
+  const issues = (await definition?.schema["~standard"].validate(data))?.issues ?? [];
+  return issues.map(({ path = [], message }) => ({
+    path: path.map((part) => String(typeof part === "object" ? part.key : part)),
+    message,
+  }));
 }
 
 /** Makes a `gdpr` plugin encrypt the literals of `exact`. Other plugins are returned unchanged. */

@@ -23,9 +23,14 @@ export function isExactNumber(value: unknown): value is { readonly rawJSON: stri
   return RAW_JSON.isRawJSON(value);
 }
 
-/** Returns true for an object or an array, but not for an exact number. */
+/**
+ * Returns true for an array or a plain object. An exact number is neither, and nor is a value with
+ * its own JSON form, such as a `Date` that a plugin has added, which a copy would empty.
+ */
 export function isContainer(value: unknown): value is Record<string, unknown> {
-  return typeof value === "object" && value !== null && !isExactNumber(value);
+  if (typeof value !== "object" || value === null || isExactNumber(value)) return false;
+  if (typeof (value as { toJSON?: unknown }).toJSON === "function") return false;
+  return Array.isArray(value) || [Object.prototype, null].includes(Object.getPrototypeOf(value));
 }
 
 /** Returns a container's own member, or undefined if there is none. */
@@ -73,6 +78,25 @@ export function withParsedNumbers<Value>(value: Value): Value {
   const number = Number(value.rawJSON);
   const isLongInteger = !Number.isSafeInteger(number) && /^-?\d+$/.test(value.rawJSON);
   return (isLongInteger ? BigInt(value.rawJSON) : number) as Value;
+}
+
+/**
+ * Copies a value, switching each integer beyond 2^53 at or below one of `paths` between `bigint` and
+ * number, if both types print the same digits.
+ */
+export function switchLongIntegers(value: unknown, paths: readonly (readonly string[])[]): unknown {
+  if (paths.length === 0) return value;
+  if (isContainer(value)) {
+    const isCovered = paths.some((path) => path.length === 0);
+    const pathsIn = (name: string): string[][] =>
+      isCovered ? [[]] : paths.filter(([first]) => first === name).map((path) => path.slice(1));
+    return mapMembers(value, (member, name) => switchLongIntegers(member, pathsIn(name)));
+  }
+  if (typeof value !== "bigint" && typeof value !== "number") return value;
+  const digits = `${Number(value)}`;
+  if (Number.isSafeInteger(Number(value)) || !/^-?\d+$/.test(digits)) return value;
+  if (typeof value === "number") return BigInt(digits);
+  return `${value}` === digits ? Number(value) : value;
 }
 
 /**

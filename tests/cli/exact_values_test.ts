@@ -9,7 +9,7 @@
  */
 
 import type { Config } from "@bq/cli";
-import { BabelQueue, defineMessage, memory } from "@bq/core";
+import { BabelQueue, defineMessage, memory, type Plugin } from "@bq/core";
 import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { Jobs } from "@bq/core/jobs";
 import { planEdit, planImport, search } from "@bq/core/operations";
@@ -108,6 +108,41 @@ for (const [setup, config] of Object.entries(ENCRYPTING_CONFIGS)) {
     assert.equal(await sentPlaintext(shop), `{"sum":${LONG},"n":1.0,"rate":2.0}`);
   });
 }
+
+test("publish sends a date that a plugin adds, with or without encryption", async () => {
+  const stamp: Plugin = {
+    name: "stamp",
+    publish: ({ data }, next) => next({ data: { ...data, at: new Date(0) as never } }),
+  };
+  for (const config of [{}, { cipher, schemas }]) {
+    const shop = new Shop({ ...config, plugins: [stamp] });
+    assertExitCode(await shop.bq(["publish", ORDER, '{"pay":1,"at":{"seconds":0}}']));
+    assert.equal((await shop.data("orders"))[0]!["at"], "1970-01-01T00:00:00.000Z");
+  }
+});
+
+/** An integer beyond 2^53 that a number and a `bigint` print alike. */
+const ROUND = "100000000000000000000";
+const amounts = z.object({ sum: z.number(), id: z.bigint() });
+
+test("publish gives a schema each long integer in the type that it wants", async () => {
+  const shop = new Shop({ definitions: [defineMessage(ORDER, amounts)] });
+  const data = `{"sum":${ROUND},"id":${ROUND}}`;
+  assertExitCode(await shop.bq(["publish", ORDER, data]));
+  assert.equal(await sentData(shop), data);
+
+  const { stderr } = await shop.bq(["publish", ORDER, `{"sum":9007199254740993,"id":${ROUND}}`]);
+  assert.match(stderr, /sum: .*expected number/);
+});
+
+test("dlq edit gives a schema each encrypted long integer in the type that it wants", async () => {
+  const plaintext = `{"sum":${ROUND},"id":${ROUND}}`;
+  const pay = await cipher.encrypt(new TextEncoder().encode(plaintext));
+  const definitions = [defineMessage(ORDER, z.object({ pay: amounts }))];
+  const shop = await shopWithDeadLetter(JSON.stringify({ pay }), { cipher, schemas, definitions });
+  assertExitCode(await shop.bq("dlq edit orders.dlq --yes --set rate=2"));
+  assert.equal(await sentPlaintext(shop), plaintext);
+});
 
 const EDITOR_EDITS = [
   { stored: '{"a":1}', from: "1", to: "1.0", sent: '{"a":1.0}' },

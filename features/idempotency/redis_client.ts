@@ -79,6 +79,7 @@ export function createCommandSender(client: unknown): RedisCommand {
       try {
         return await methods.call(...args);
       } catch (error) {
+        hideCommand(error);
         if (/\bREADONLY /.test(messageOf(error))) leaveOldMaster(client as IoredisConnection);
         throw error;
       }
@@ -115,6 +116,12 @@ export function createCommandSender(client: unknown): RedisCommand {
     "Cannot use this Redis client: it must be a function, " +
       "or have a call(), sendCommand() or send() method",
   );
+}
+
+/** Clears the arguments that ioredis attaches to an error. They hold keys, or even a password. */
+function hideCommand(error: unknown): void {
+  const command = (error as { readonly command?: { args?: unknown } } | undefined)?.command;
+  if (command?.args !== undefined) command.args = [];
 }
 
 /** The members of ioredis and iovalkey that `leaveOldMaster` uses. A cluster has no `retryStrategy`. */

@@ -214,7 +214,7 @@ export function checkEveryValue(
       case "object":
         if (value === null) {
           // The `toJSON` of an invalid date returns null.
-          if (original instanceof Date) refuse("the date is invalid");
+          if (isDate(original)) refuse("the date is invalid");
           return;
         }
         if (ancestors.has(value)) refuse("the value contains itself");
@@ -238,6 +238,11 @@ export function checkEveryValue(
     }
   }
   return hasBigint;
+}
+
+/** Unlike `instanceof`, this also recognizes a date from another realm, such as a `vm` context. */
+function isDate(value: unknown): boolean {
+  return value instanceof Date || Object.prototype.toString.call(value) === "[object Date]";
 }
 
 /** `U` is left out because of "a Uint8Array" and "a URLSearchParams". */

@@ -8,6 +8,7 @@
  */
 
 import assert from "node:assert/strict";
+import { runInNewContext } from "node:vm";
 import { EnvelopeCodec, readEnvelope } from "@bq/core/codec";
 import { test } from "../fixtures/harness.ts";
 
@@ -70,6 +71,7 @@ const UNWRITABLE_VALUES = [
   { value: new Float64Array(0), reason: /a Float64Array/ },
   { value: new Map().entries(), reason: /a Map Iterator/ },
   { value: new Date(NaN), reason: /the date is invalid/ },
+  { value: runInNewContext("new Date(NaN)"), reason: /the date is invalid/ },
 ];
 
 for (const { value, reason } of UNWRITABLE_VALUES) {

@@ -25,10 +25,30 @@ import { printsAlike } from "./long_integers.ts";
 /** Bounds the work for a schema that reports only one issue at a time. */
 const MAX_ROUNDS = 16;
 
+/** Where a value is. It links to its container, so that deep values share their path. */
+interface Location {
+  readonly key: string;
+  /** Undefined for a member of the payload itself. */
+  readonly outer: Location | undefined;
+}
+
+/** A node in the tree of the issues' paths. */
+interface IssueNode {
+  readonly depth: number;
+  readonly children: Map<string, IssueNode>;
+  hasIssue: boolean;
+}
+
+/** A location's node, if it leads to an issue, and the depth of the deepest issue above it. */
+interface IssueMatch {
+  readonly node: IssueNode | undefined;
+  readonly issueDepth: number;
+}
+
 /** A long integer in the copy of a payload. */
 interface LongInteger {
   readonly parent: Record<string, unknown>;
-  readonly path: readonly string[];
+  readonly location: Location;
   /** The integer with the digits that were sent. */
   readonly exact: bigint;
   readonly arrivedAsNumber: boolean;
@@ -52,7 +72,7 @@ export async function validateFittingIntegers(
 ): Promise<unknown> {
   const integers: LongInteger[] = [];
   const data = holdsLongInteger(payload)
-    ? copyAndCollect(payload, [], integers, new Map())
+    ? copyAndCollect(payload, undefined, integers, new Map())
     : payload;
   if (integers.length === 0) return await validate(definition, payload);
   const schema = definition.schema["~standard"];
@@ -102,23 +122,50 @@ function switchIntegers(
   return hasSwitched;
 }
 
-function isNumberNow({ parent, path }: LongInteger): boolean {
-  return typeof parent[path.at(-1)!] === "number";
+function isNumberNow({ parent, location }: LongInteger): boolean {
+  return typeof parent[location.key] === "number";
 }
 
 function switchType(integer: LongInteger): void {
-  const { parent, path, exact } = integer;
-  parent[path.at(-1)!] = isNumberNow(integer) ? exact : Number(exact);
+  const { parent, location, exact } = integer;
+  parent[location.key] = isNumberNow(integer) ? exact : Number(exact);
 }
 
 /** Returns a function that gives the path length of the deepest issue above an integer, or -1. */
 function indexIssues(issues: readonly StandardIssue[]): (integer: LongInteger) => number {
-  const issuePaths = new Set(Array.from(issues, (issue) => JSON.stringify(pathOf(issue))));
-  return ({ path }) => {
-    let depth = path.length;
-    while (depth >= 0 && !issuePaths.has(JSON.stringify(path.slice(0, depth)))) depth--;
-    return depth;
+  const root = buildIssueTree(issues);
+  const rootMatch: IssueMatch = { node: root, issueDepth: root.hasIssue ? 0 : -1 };
+  const matches = new Map<Location, IssueMatch>();
+  const matchOf = (location: Location | undefined): IssueMatch => {
+    if (location === undefined) return rootMatch;
+    let match = matches.get(location);
+    if (match === undefined) {
+      const outer = matchOf(location.outer);
+      const node = outer.node?.children.get(location.key);
+      match = { node, issueDepth: node?.hasIssue ? node.depth : outer.issueDepth };
+      matches.set(location, match);
+    }
+    return match;
   };
+  return ({ location }) => matchOf(location).issueDepth;
+}
+
+function buildIssueTree(issues: readonly StandardIssue[]): IssueNode {
+  const createNode = (depth: number): IssueNode => ({
+    depth,
+    children: new Map(),
+    hasIssue: false,
+  });
+  const root = createNode(0);
+  for (const issue of Array.from(issues)) {
+    let node = root;
+    for (const key of pathOf(issue)) {
+      if (!node.children.has(key)) node.children.set(key, createNode(node.depth + 1));
+      node = node.children.get(key)!;
+    }
+    node.hasIssue = true;
+  }
+  return root;
 }
 
 /**
@@ -172,7 +219,7 @@ function holdsLongInteger(value: unknown, visited: Set<object> = new Set()): boo
 /** Copies a payload, and adds the copy's long integers to `integers`. */
 function copyAndCollect(
   value: unknown,
-  path: string[],
+  outer: Location | undefined,
   integers: LongInteger[],
   copies: Map<object, object>,
 ): unknown {
@@ -181,13 +228,13 @@ function copyAndCollect(
   const parent = (Array.isArray(value) ? [...value] : { ...value }) as Record<string, unknown>;
   copies.set(value, parent);
   for (const [key, child] of Object.entries(parent)) {
-    path.push(key);
+    const location = { key, outer };
     const exact = toLongInteger(child);
-    if (exact === undefined) parent[key] = copyAndCollect(child, path, integers, copies);
+    if (exact === undefined) parent[key] = copyAndCollect(child, location, integers, copies);
     else {
       integers.push({
         parent,
-        path: [...path],
+        location,
         exact,
         arrivedAsNumber: typeof child === "number",
         issueDepth: -1,
@@ -195,15 +242,16 @@ function copyAndCollect(
         wasCoerced: false,
       });
     }
-    path.pop();
   }
   return parent;
 }
 
 function lostDigitsError(
   { urn }: MessageDefinition<unknown, unknown>,
-  { path }: LongInteger,
+  { location }: LongInteger,
 ): InvalidPayloadError {
+  const path: string[] = [];
+  for (let step: Location | undefined = location; step; step = step.outer) path.unshift(step.key);
   return new InvalidPayloadError(
     urn,
     `${path.join(".")}: the schema wants a number, which would change this integer beyond 2^53; ` +

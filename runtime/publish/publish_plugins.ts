@@ -25,6 +25,7 @@ import {
 } from "../api/plugin.ts";
 import type { MessageOrigin } from "../api/marks.ts";
 import { acceptAnyValue, type MessageOptions, PUBLISH_CHECKS } from "../api/publish_options.ts";
+import { mayHoldLongInteger, parseExactly } from "../../core/numbers.ts";
 import type { PortabilityFaultListener } from "../../core/portable.ts";
 import type { Publishable } from "../delivery/companion_link.ts";
 import type { Outgoing } from "../../transports/kit/transport.ts";
@@ -188,7 +189,10 @@ export function decodePayload({ outgoing }: Encoded): JsonObject {
 /** Decodes the extension fields of `meta`, for the same reason. */
 function decodeExtensions({ outgoing, options }: Encoded): Readonly<Record<string, unknown>> {
   if (options.meta === undefined) return NO_META;
-  const { meta } = validateBody(outgoing.body, { bigint: true });
+  // `validateBody` keeps long integers exact only in `data`.
+  const { meta } = mayHoldLongInteger(outgoing.body)
+    ? parseExactly(new TextDecoder().decode(outgoing.body), true) as { meta: JsonObject }
+    : validateBody(outgoing.body);
   return Object.fromEntries(Object.entries(meta).filter(([name]) => !CORE_META.includes(name)));
 }
 

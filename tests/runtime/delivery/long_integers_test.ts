@@ -173,3 +173,32 @@ test("a typed publish of a bigint and a long number arrives with both types", as
   assert.deepEqual(received, [{ id: ALIKE, wei: 2 ** 60 }]);
   await bq.close();
 });
+
+test("a long integer in meta keeps its digits when a plugin has the message encoded again", async () => {
+  const bq = new BabelQueue(memory());
+  const seen: unknown[] = [];
+  bq.use({
+    name: "reader",
+    publish(ctx, next) {
+      seen.push(ctx.data, ctx.meta);
+      return next();
+    },
+  });
+  await bq.publish(URN, {}, { meta: { account: LOSSY, wei: 2 ** 60 } });
+  assert.deepEqual(seen, [{}, { account: LOSSY, wei: 2 ** 60 }]);
+  const [message] = await Array.fromAsync(bq.transport.peek!("default"));
+  assert.match(new TextDecoder().decode(message!.body), new RegExp(`"account":${LOSSY},`));
+  await bq.close();
+});
+
+test("long integers deep under an issue's path are switched, and their neighbours are not", async () => {
+  const nest = (inner: string): string => `${"[".repeat(400)}${inner}${"]".repeat(400)}`;
+  const ids = nest(Array(2_000).fill(ALIKE).join());
+  const holdsNumbers = (value: unknown): boolean =>
+    Array.isArray(value) ? value.every(holdsNumbers) : typeof value === "number";
+  const schema = z.object({ amounts: z.unknown().refine(holdsNumbers), id: z.unknown() });
+  const data = await deliver({ lang: "go", data: `{"amounts":${ids},"id":${ALIKE}}`, schema });
+  const { amounts, id } = data as { amounts: unknown; id: unknown };
+  assert.equal(JSON.stringify(amounts), ids);
+  assert.equal(id, ALIKE);
+});

@@ -56,7 +56,12 @@ import {
   encryptFields,
   type UnprotectOptions,
 } from "./protect.ts";
-import { checkDelivery, checkPublish, type PluginEncryption } from "./refusals.ts";
+import {
+  checkDelivery,
+  checkPublish,
+  hasMarkOutsidePlugins,
+  type PluginEncryption,
+} from "./refusals.ts";
 import { type GdprSetup, watchRepeat } from "./repeated.ts";
 import { hasUndeclaredShape } from "./shapes.ts";
 
@@ -277,11 +282,12 @@ export function gdpr(
     mayHideFields,
     findHiddenFields,
     loadMarks,
-    checkPublish: async (urn, data, origin) =>
-      await checkPublish(
-        { urn, origin, plugin, marks: await loadMarks(urn), readData: () => data },
-        [],
-      ),
+    checkPublish: async (urn, data, origin) => {
+      // An unmarked publish must not depend on the provider of a plugin that only decrypts.
+      if (!hasMarkOutsidePlugins(urn, origin)) return;
+      const marks = await loadMarks(urn);
+      await checkPublish({ urn, origin, plugin, marks, readData: () => data }, []);
+    },
   };
 
   const setup: GdprSetup = {

@@ -45,6 +45,18 @@ export interface CheckedMessage {
 
 const WAIVER = "or list the message in allowUnencrypted()";
 
+const UNLISTED_MARKS = "its definition marks fields for encryption, but no schema of gdpr() " +
+  `marks any. Put its marks in 'schemas', ${WAIVER}`;
+
+/** Returns true if a message's definition, or its schema in the `schema` plugin, has a mark. */
+export function hasMarkOutsidePlugins(
+  urn: string,
+  { definition, plugins }: MessageOrigin,
+): boolean {
+  return (definition !== undefined && isMarked(definition.schema)) ||
+    markSupportOf(plugins, urn).isMarkedInRegistry;
+}
+
 /**
  * Rejects if a publish would send personal data unencrypted. Returns `undefined` if there is nothing
  * to check, as for most publishes.
@@ -77,6 +89,9 @@ async function refuseUncoveredFields(
   const needsSchema = isFirst && message.marks === undefined &&
     (isMarkedInRegistry || (validator !== undefined && isMarked(validator)));
   if (needsSchema && !await coverage.isUrnKnown()) throw missingPluginError("publish", urn, true);
+  if (validator && hasUnlocatedMark(validator) && !await coverage.hasAnyMark()) {
+    throw new BabelQueueError("invalid_option", `Cannot publish '${urn}': ${UNLISTED_MARKS}`);
+  }
 
   const suspects = [...escapedFields];
   const definitionMarks = validator && marksOfValidator(validator);
@@ -126,16 +141,26 @@ async function refuseUncoveredFields(
 export function checkDelivery(message: CheckedMessage): Promise<void> | undefined {
   const { urn, origin, plugin } = message;
   const validator = otherValidatorOf(message);
-  const root = validator && marksOfValidator(validator)?.root;
-  if (root === undefined) return undefined;
+  if (validator === undefined || !isMarked(validator)) return undefined;
   const { isWaived, encryptions } = markSupportOf(origin!.plugins, urn);
   // Only the innermost plugin sees the fields inside everything that the others have decrypted.
   if (isWaived || plugin !== encryptions.at(-1)) return undefined;
-  const fields = markedValues(root, message.readData());
-  return new Coverage(message, encryptions).findUncovered(fields, keysOf).then((field) => {
+  const coverage = new Coverage(message, encryptions);
+  if (hasUnlocatedMark(validator)) {
+    return coverage.hasAnyMark().then((hasAnyMark) => {
+      if (!hasAnyMark) throw new DecryptError(`Cannot decrypt '${urn}': ${UNLISTED_MARKS}`);
+    });
+  }
+  const fields = markedValues(marksOfValidator(validator)!.root, message.readData());
+  return coverage.findUncovered(fields, keysOf).then((field) => {
     if (field === undefined) return;
     throw new DecryptError(`Cannot decrypt '${urn}': ${describeUnlistedMark(field)}`);
   });
+}
+
+/** Returns true if a validator has a mark, but no export that says which field it is on. */
+function hasUnlocatedMark(validator: StandardSchema): boolean {
+  return marksOfValidator(validator) === undefined && isMarked(validator);
 }
 
 function describeUnlistedMark(field: MarkedValue): string {
@@ -163,6 +188,12 @@ class Coverage {
   /** Returns true if any plugin has a schema for the message's URN. */
   async isUrnKnown(): Promise<boolean> {
     return this.#message.marks !== undefined || (await this.#loadOtherMarks()).some(Boolean);
+  }
+
+  /** Returns true if any plugin marks a field of the message's URN. */
+  async hasAnyMark(): Promise<boolean> {
+    return this.#message.marks?.root !== undefined ||
+      (await this.#loadOtherMarks()).some((marks) => marks?.root !== undefined);
   }
 
   async findUncovered<Field>(

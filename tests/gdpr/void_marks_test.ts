@@ -302,3 +302,30 @@ test("gdpr() warns of at most 50 marks of one URN that other SDKs cannot find", 
   });
   assert.equal(warnings, 50);
 });
+
+test("a client that only decrypts asks its provider nothing for an unmarked publish", () => {
+  const schemas = { schemaFor: () => Promise.reject(new Error("the registry is down")) };
+  return withClient([gdpr({ schemas, cipher, encrypt: false })], async (bq) => {
+    await bq.publish(defineMessage(URN, z.object({ id: z.int() })), { id: 7 });
+    assert.deepEqual(await queuedData(bq), [{ id: 7 }]);
+  });
+});
+
+test("a marked valibot schema without a converter needs a mark in gdpr()", async () => {
+  const email = v.pipe(v.string(), v.metadata(MARK));
+  const BareUser = defineMessage(URN, v.object({ id: v.number(), email }));
+  const unmarked = mapProvider({ [URN]: { type: "object" } });
+  const handled: unknown[] = [];
+  await withClient([gdpr({ schemas: unmarked, cipher })], async (bq) => {
+    await assert.rejects(bq.publish(BareUser, ADA), /no schema of gdpr\(\) marks any/);
+    await bq.publish(URN, { id: 7, email: "ciphertext" });
+    bq.handle(BareUser, (user) => void handled.push(user));
+    await bq.consume();
+  });
+  await withClient([gdpr({ schemas: REGISTRY, cipher })], async (bq) => {
+    await bq.publish(BareUser, ADA);
+    bq.handle(BareUser, (user) => void handled.push(user));
+    await bq.consume();
+  });
+  assert.deepEqual(handled, [ADA]);
+});

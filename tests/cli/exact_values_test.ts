@@ -14,7 +14,7 @@ import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { Jobs } from "@bq/core/jobs";
 import { planEdit, planImport, search } from "@bq/core/operations";
 import { memoryCompanion } from "@bq/core/companion";
-import { mapProvider } from "@bq/core/schema";
+import { mapProvider, standardSchema } from "@bq/core/schema";
 import assert from "node:assert/strict";
 import { z } from "zod";
 import { bytes, text } from "../fixtures/bytes.ts";
@@ -142,6 +142,17 @@ test("dlq edit gives a schema each encrypted long integer in the type that it wa
   const shop = await shopWithDeadLetter(JSON.stringify({ pay }), { cipher, schemas, definitions });
   assertExitCode(await shop.bq("dlq edit orders.dlq --yes --set rate=2"));
   assert.equal(await sentPlaintext(shop), plaintext);
+});
+
+test("publish encrypts with a definition whose schema is too large to inline", async () => {
+  const names = [..."abcdefgh"];
+  const relations = Object.fromEntries(names.map((name) => [name, { $ref: `#/$defs/${name}` }]));
+  const properties = { ...relations, pay: { "x-gdpr-sensitive": true } };
+  const $defs = Object.fromEntries(names.map((name) => [name, { properties }]));
+  const shape = standardSchema<object>({ properties, $defs }, { onWarning() {} });
+  const shop = new Shop({ cipher, definitions: [defineMessage(ORDER, shape)] });
+  assertExitCode(await shop.bq(["publish", ORDER, '{"pay":2.0}']));
+  assert.equal(await sentPlaintext(shop), "2.0");
 });
 
 const EDITOR_EDITS = [

@@ -5,6 +5,8 @@
  * @module
  */
 
+import { toJson } from "../core/json.ts";
+import { parseExactly } from "../core/numbers.ts";
 import { orUndefined } from "../core/thrown.ts";
 
 /** Deeper data may contain a cycle, so it is left to `structuredClone`. */
@@ -16,6 +18,14 @@ const MAX_DEPTH = 64;
  */
 export function deepCopy<T extends object>(data: T): T {
   return orUndefined(() => copyPlainData(data, 0) as T) ?? structuredClone(data);
+}
+
+/**
+ * Returns a deep copy of a payload that is about to be published. An earlier plugin may have added
+ * an instance such as a `URL`, whose `toJSON` `structuredClone` would lose.
+ */
+export function copyAsSent<T extends object>(data: T): T {
+  return (orUndefined(() => copyPlainData(data, 0)) ?? parseExactly(toJson(data, "/data"))) as T;
 }
 
 /** Copies plain objects and arrays. Throws on any other object, or at `MAX_DEPTH`. */

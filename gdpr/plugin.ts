@@ -36,7 +36,7 @@ import { toProvider } from "../features/schema/standard.ts";
 import { REFERENCE_KEYWORDS } from "../features/schema/subschemas.ts";
 import { callable, checkOptions, flag } from "../internal/util/option_checks.ts";
 import type { Cipher } from "./cipher.ts";
-import { deepCopy } from "./copy.ts";
+import { copyAsSent, deepCopy } from "./copy.ts";
 import { isMarked } from "./definition_marks.ts";
 import { createErrorCleaner } from "./delivery_errors.ts";
 import { findHiddenFields, mayHideFields } from "./hidden_fields.ts";
@@ -261,7 +261,7 @@ export function gdpr(
     const { urn } = message;
     const marks = await loadMarks(urn);
     if (marks !== undefined) refuseFaults(marks.faults, `publish '${urn}'`);
-    const data = marks?.root && deepCopy(message.data);
+    const data = marks?.root && copyAsSent(message.data);
     const escapedFields: MarkedValue[] = [];
     const fields = markedValues(marks?.root, data, false, (field) => {
       if (hasUndeclaredShape(field, marks!.graph)) escapedFields.push(field);

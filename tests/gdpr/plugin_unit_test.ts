@@ -457,3 +457,16 @@ for (const { what, options } of INCOMPLETE_OPTIONS) {
     assert.throws(() => gdpr(options as never), { code: "invalid_option" });
   });
 }
+
+test("an instance that an earlier plugin adds is published as its toJSON() says", async () => {
+  await using bq = new BabelQueue(memory(), { queue: "users" });
+  const page = new URL("https://example.com/users/7");
+  bq.use({
+    name: "links",
+    publish: ({ data }, next) => next({ data: { ...data, page } as never }),
+  });
+  await bq.use(gdpr({ schemas, cipher })).publish(URN, { email: CANARY });
+  const [body] = await peekBodies(bq, "users");
+  assert.equal(JSON.parse(body!).data.page, "https://example.com/users/7");
+  assertNoCanary(body!);
+});

@@ -25,7 +25,7 @@ export function deepCopy<T extends object>(data: T): T {
  * an instance such as a `URL`, whose `toJSON` `structuredClone` would lose.
  */
 export function copyAsSent<T extends object>(data: T): T {
-  return (orUndefined(() => copyPlainData(data, 0)) ?? parseExactly(toJson(data, "/data"))) as T;
+  return (orUndefined(() => copyPlainData(data, 0)) ?? parseExactly(toJson(data, "/data")!)) as T;
 }
 
 /** Copies plain objects and arrays. Throws on any other object, or at `MAX_DEPTH`. */

@@ -154,3 +154,16 @@ const IO_TURN_MS = 3;
 export async function ioTurn(): Promise<void> {
   await systemClock.sleep(!timersAreFake() || await timersFireOnTheirOwn() ? IO_TURN_MS : 0);
 }
+
+/** A delay this large may be a Unix time. As a delay, it is 31 years. */
+const MIN_TIMESTAMP_MS = 1e12;
+const TWO_YEARS_MS = 63_072_000_000;
+
+/**
+ * Returns true if a delay is probably a Unix time in milliseconds that was passed by mistake. It
+ * must be close to now, because a delay of a hundred years is a way to say "until further notice".
+ */
+export function looksLikeTimestamp(delayMs: number, clock?: Pick<Clock, "now">): boolean {
+  if (delayMs < MIN_TIMESTAMP_MS) return false;
+  return Math.abs(delayMs - (clock?.now() ?? Date.now())) <= TWO_YEARS_MS;
+}

@@ -5,6 +5,8 @@
  * @module
  */
 
+import { looksLikeTimestamp } from "./clock.ts";
+
 /** The kind of failure that a {@linkcode BabelQueueError} reports. */
 export type ErrorCode =
   | "invalid_option"
@@ -240,7 +242,14 @@ export class NonRetriableError extends BabelQueueError {
 
 /** Validates the delay of a `RetryAfterError` or `DeferError`. `action` follows "Cannot". */
 function checkDelay(action: string, delayMs: unknown): void {
-  if (typeof delayMs === "number" && delayMs >= 0 && delayMs < Infinity) return;
+  if (typeof delayMs === "number" && delayMs >= 0 && delayMs < Infinity) {
+    if (!looksLikeTimestamp(delayMs)) return;
+    throw new BabelQueueError(
+      "invalid_option",
+      `Cannot ${action} ${delayMs} ms: that is a timestamp, and would wait for decades; pass ` +
+        "Math.max(0, timestamp - Date.now())",
+    );
+  }
   const problem = typeof delayMs === "number"
     ? `${delayMs} ms: the delay must be a finite number of at least 0`
     : `${describeNonNumber(delayMs)}: the delay must be a number of milliseconds`;

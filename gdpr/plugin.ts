@@ -21,7 +21,7 @@ import { DEFAULT_LIMITS } from "../core/limits.ts";
 import { type HandlerContext, MessageContext } from "../runtime/api/context.ts";
 import { markRole, type MessageOrigin } from "../runtime/api/marks.ts";
 import type { MessageDefinition } from "../runtime/api/message.ts";
-import { markBuiltInMiddleware, type Plugin } from "../runtime/api/plugin.ts";
+import { markBuiltInMiddleware, type Plugin, type PublishContext } from "../runtime/api/plugin.ts";
 import { repeatCheck } from "../runtime/api/repeated_plugins.ts";
 import { isObject } from "../features/schema/json_schema.ts";
 import {
@@ -36,6 +36,8 @@ import { toProvider } from "../features/schema/standard.ts";
 import { REFERENCE_KEYWORDS } from "../features/schema/subschemas.ts";
 import { callable, checkOptions, flag } from "../internal/util/option_checks.ts";
 import type { Cipher } from "./cipher.ts";
+import type { JsonObject } from "../core/envelope.ts";
+import { PublishTurns } from "./publish_turns.ts";
 import { copyAsSent, deepCopy } from "./copy.ts";
 import { isMarked } from "./definition_marks.ts";
 import { createErrorCleaner } from "./delivery_errors.ts";
@@ -238,8 +240,8 @@ export function gdpr(
     if (decryption.values.length > 0) {
       if (workerCtx !== undefined) reportClearFields(workerCtx, decryption);
       const hasDecrypted = decryption.values.length > decryption.clear.length;
-      // The keys for concurrency and rate limits were computed from the encrypted payload. Warn if
-      // the plaintext gives other keys.
+      // The keys for concurrency and rate limits were computed from the encrypted payload. This
+      // throws if the plaintext gives other keys.
       if (hasDecrypted) workerCtx?.checkKeys(data);
       // Keep the decrypted values out of later errors. The command-line tool's context has
       // `cleanErrors` too, so this does not use `workerCtx`.
@@ -257,7 +259,8 @@ export function gdpr(
     await next(deepCopy(data));
   };
 
-  const publish: NonNullable<Plugin["publish"]> = async (message, next) => {
+  /** Returns the payload with its marked fields encrypted, or undefined if it has no marks. */
+  const encryptPayload = async (message: PublishContext): Promise<JsonObject | undefined> => {
     const { urn } = message;
     const marks = await loadMarks(urn);
     if (marks !== undefined) refuseFaults(marks.faults, `publish '${urn}'`);
@@ -270,9 +273,23 @@ export function gdpr(
     const origin = originOf(message);
     const pendingCheck = checkPublish({ urn, origin, plugin, marks, readData }, escapedFields);
     if (pendingCheck) await pendingCheck;
-    if (data === undefined) return await next();
-    await encryptFields(fields, outageAwareCipher.forMessage());
-    return await next({ data });
+    if (data !== undefined) await encryptFields(fields, outageAwareCipher.forMessage());
+    return data;
+  };
+
+  const turns = new PublishTurns();
+  const publish: NonNullable<Plugin["publish"]> = async (message, next) => {
+    const turn = turns.take(message);
+    let sending: Promise<string>;
+    try {
+      const data = await encryptPayload(message);
+      if (turn?.earlierTurns) await turn.earlierTurns;
+      sending = data === undefined ? next() : next({ data });
+    } finally {
+      // The order is now fixed, so the next publish need not wait for the broker's confirmation.
+      turn?.end();
+    }
+    return await sending;
   };
 
   const plugin: PluginEncryption = {

@@ -601,7 +601,7 @@ export class BabelQueue implements AsyncDisposable {
       // The former inspects the parameters of the user's function, so it must be the inner wrapper.
       normalized = toPlugin(
         warnIfDataReplaced(
-          watchMiddlewareForMissingNext(normalized, plugin, emit),
+          watchMiddlewareForMissingNext(normalized, plugin),
           plugin.name,
           emit,
         ),
@@ -616,7 +616,7 @@ export class BabelQueue implements AsyncDisposable {
     if (normalized.event) {
       this.#hub.observe((event) => normalized.event!(event), isBuiltInObserver(normalized.event));
     }
-    this.#publisher.use(watchPublishForMissingNext(normalized, emit));
+    this.#publisher.use(watchPublishForMissingNext(normalized));
     return this;
   }
 

@@ -8,6 +8,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { readJsonFile } from "../../internal/util/text_file.ts";
 import { escapeInvisible, slipOf } from "../../internal/util/typed_text.ts";
+import { assertNotTooDeep } from "./depth.ts";
 import { isObject, type JsonSchema } from "./json_schema.ts";
 import { MARK } from "./marks.ts";
 import { tagAsOutage } from "../../runtime/delivery/outage.ts";
@@ -111,6 +112,7 @@ export function parseSchema(schema: unknown, label: string): JsonSchema {
         "definitionProvider([definition]).schemaFor(definition.urn)",
     );
   }
+  assertNotTooDeep(parsed, `the schema of ${label}`);
   if (typeof schema === "string" && hasLostKey(MARK, schema, parsed)) {
     fail(`a JSON object has a duplicate key, so an '${MARK}' mark would be lost`);
   }

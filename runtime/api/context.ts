@@ -174,7 +174,7 @@ export interface ContextParts {
   readonly bigint: boolean | undefined;
   /** The client's limits on the size and nesting of a received body. */
   readonly limits: Required<BodyLimits>;
-  /** Warns if a key function returns a different key for the decrypted payload. */
+  /** Throws if a key function returns a different key for the decrypted payload. */
   readonly checkKeys?: ((encrypted: unknown, decrypted: unknown) => void) | undefined;
   readonly emit: (event: BabelQueueEvent) => void;
   /** Applied to every error of the delivery. All contexts derived from this one share the array. */
@@ -288,7 +288,7 @@ export class MessageContext implements HandlerContext {
     return this.#parts.limits;
   }
 
-  /** Warns if a key function reads a field that a plugin has just decrypted. */
+  /** Throws if a key function reads a field that a plugin has just decrypted. */
   checkKeys(decrypted: unknown): void {
     this.#parts.checkKeys?.(this.data, decrypted);
   }

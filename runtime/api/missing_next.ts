@@ -2,16 +2,15 @@
  * Detects middleware and `publish` hooks that forget to call `next()`. That mistake would silently
  * acknowledge messages without handling them, or report a publish without sending anything.
  *
- * A hook may also skip `next()` on purpose, to filter messages. So only these signs are reported:
+ * A hook may also skip `next()` on purpose, to filter messages. So a call fails only if:
  *
- * - A middleware returns `next` itself, or a plugin. That is a mistake, so the attempt fails.
- * - A hook has no `next` parameter at all. That is probably a mistake, so it causes one warning.
+ * - a middleware returns `next` itself, or a plugin;
+ * - a hook that has no `next` parameter at all returns without calling it.
  *
  * @module
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import type { BabelQueueEvent } from "./events.ts";
 import { isPlugin, type Middleware, type Plugin } from "./plugin.ts";
 
 /**
@@ -25,23 +24,17 @@ const MAY_TAKE_MORE_ARGUMENTS =
 export function watchMiddlewareForMissingNext(
   plugin: Plugin,
   middleware: Middleware,
-  emit: (event: BabelQueueEvent) => void,
 ): Middleware {
   // `toPlugin` gives an anonymous middleware the name "function".
   const label = plugin.name === "function" ? "a middleware" : `the middleware '${plugin.name}'`;
-  let shouldWarn = isMissingNextParameter(plugin, middleware);
-  const reportSkippedNext = (urn: string, result: unknown, next: unknown): void => {
-    const mistake = describeMistake(result, next);
-    if (mistake) {
-      throw new BabelQueueError("invalid_option", `Cannot handle '${urn}': ${label} ${mistake}`);
-    }
-    if (!shouldWarn) return;
-    shouldWarn = false;
-    const message =
-      `${label} has no 'next' parameter, so messages are acknowledged without running their ` +
-      "handler. Declare the parameters (ctx, next) and return next(). If the function is meant " +
-      "to be an event listener, pass it as 'onEvent' instead";
-    emit({ level: "warn", type: "warning", code: "handlerSkipped", message });
+  const parameterMistake = isMissingNextParameter(plugin, middleware)
+    ? "has no 'next' parameter, so the handler cannot run. Declare (ctx, next) and return " +
+      "next(). If the function is meant to be an event listener, pass it as 'onEvent' instead"
+    : undefined;
+  const checkSkippedNext = (urn: string, result: unknown, next: unknown): void => {
+    const mistake = describeMistake(result, next) ?? parameterMistake;
+    if (mistake === undefined) return;
+    throw new BabelQueueError("invalid_option", `Cannot handle '${urn}': ${label} ${mistake}`);
   };
   return (ctx, next) => {
     let hasCalledNext = false;
@@ -53,38 +46,36 @@ export function watchMiddlewareForMissingNext(
     if (hasCalledNext) return resultOrPromise;
     // An async middleware may still call `next` later, so wait for it to finish.
     return Promise.resolve(resultOrPromise).then((result) => {
-      if (!hasCalledNext) reportSkippedNext(ctx.urn, result, watchedNext);
+      if (!hasCalledNext) checkSkippedNext(ctx.urn, result, watchedNext);
       return result;
     });
   };
 }
 
 /**
- * Wraps a plugin whose `publish` hook has no `next` parameter, so that it warns the first time the
+ * Wraps a plugin whose `publish` hook has no `next` parameter, so that a publish fails if the
  * hook returns without having sent anything. Any other plugin is returned unchanged.
  */
 export function watchPublishForMissingNext(
   plugin: Plugin,
-  emit: (event: BabelQueueEvent) => void,
 ): Plugin {
   const { name, check, publish } = plugin;
   if (publish === undefined || !isMissingNextParameter(plugin, publish)) return plugin;
-  const warning = `the 'publish' hook of '${name}' has no 'next' parameter, so nothing is sent. ` +
-    "Accept (message, next) and return next()";
-  let shouldWarn = true;
   return {
     name,
     ...(check && { check: check.bind(plugin) }),
     async publish(publishContext, next): Promise<string> {
+      let hasCalledNext = false;
       const id = await publish.call(plugin, publishContext, (...changes) => {
-        shouldWarn = false;
+        hasCalledNext = true;
         return next(...changes);
       });
-      if (shouldWarn) {
-        shouldWarn = false;
-        emit({ level: "warn", type: "warning", code: "publishSkipped", message: warning });
-      }
-      return id;
+      if (hasCalledNext) return id;
+      throw new BabelQueueError(
+        "invalid_option",
+        `Cannot publish '${publishContext.urn}': the 'publish' hook of '${name}' has no 'next' ` +
+          "parameter, so nothing is sent. Declare (message, next) and return next()",
+      );
     },
   };
 }

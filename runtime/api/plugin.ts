@@ -132,7 +132,7 @@ export interface Plugin {
   event?(event: BabelQueueEvent): void;
   /**
    * Called before each publish and each handler. Return false to skip `publish` and `handle`. A
-   * plugin with this method gets no warning for a hook that has no `next` parameter.
+   * plugin with this method may have a hook without a `next` parameter, as for a dry run.
    */
   active?(): boolean;
   /**

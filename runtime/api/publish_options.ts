@@ -5,7 +5,7 @@
  */
 
 import { isBytes } from "../../core/bytes.ts";
-import type { Clock } from "../../core/clock.ts";
+import { type Clock, looksLikeTimestamp } from "../../core/clock.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import type { MessageDefinition } from "./message.ts";
 import {
@@ -16,10 +16,6 @@ import {
   plainName,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
-
-/** A `delayMs` this large may be a Unix time passed by mistake. As a delay, it is 31 years. */
-const MIN_TIMESTAMP_MS = 1e12;
-const TWO_YEARS_MS = 63_072_000_000;
 
 /** Options of a publish that are not about the message itself. */
 export interface SendOptions {
@@ -258,10 +254,8 @@ export function resolveDelayMs(
   return Math.max(0, at.getTime() - clock.now());
 }
 
-/**
- * Returns true if a delay is probably a Unix time in milliseconds that was passed by mistake. It
- * must be close to now, because a delay of a hundred years is a way to say "until further notice".
- */
-export function looksLikeTimestamp(delayMs: number, clock: Clock): boolean {
-  return delayMs >= MIN_TIMESTAMP_MS && Math.abs(delayMs - clock.now()) <= TWO_YEARS_MS;
+/** Throws `invalid_option` if a new message's `delayMs` is a Unix time. */
+export function assertNoTimestamp({ delayMs = 0 }: MessageOptions, clock: Clock): void {
+  if (delayMs === 0 || !looksLikeTimestamp(delayMs, clock)) return;
+  refuseOption("delayMs", delayMs, "a duration; for a timestamp, write `at: new Date(timestamp)`");
 }

@@ -62,7 +62,7 @@ export interface Placement {
   readonly hasComputedKey?: boolean;
   /** The message's key for each rate limit. Absent or empty without limits or a handler to run. */
   readonly limitKeys?: readonly (string | undefined)[];
-  /** Warns if decrypting the payload changes one of the message's keys. */
+  /** Throws if decrypting the payload changes one of the message's keys. */
   readonly checkKeys?: ((encrypted: unknown, decrypted: unknown) => void) | undefined;
   /** True for a job, whose run may finish immediately because the job was cancelled. */
   readonly mayBeCancelled?: boolean;

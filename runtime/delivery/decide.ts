@@ -31,6 +31,7 @@ import { isBlank } from "../../core/blank.ts";
 import { deadLetterBlock } from "../../core/dead_letter.ts";
 import { describeVersion } from "../../core/version_gate.ts";
 import { poisonBlock, poisonRecord } from "../../core/poison.ts";
+import { truncateText } from "../../core/shorten.ts";
 import { type Edit, reemit } from "../../core/splice.ts";
 import { codeOf, describeCauses, formatStackFrames, orUndefined } from "../../core/thrown.ts";
 import type { OffRoute, RetryDelay, SettlementPolicy } from "../../transports/kit/policy.ts";
@@ -374,13 +375,13 @@ function decideFinalFailure(
     attempts: attempt,
     failedAtMs: input.subject.nowMs,
   });
-  const includesStack = input.options.deadLetterStack && blockWithoutStack.error !== null;
-  const block = includesStack
-    ? {
-      ...blockWithoutStack,
-      error: blockWithoutStack.error + formatStackFrames(error) + describeCauses(error),
-    }
-    : blockWithoutStack;
+  const details = input.options.deadLetterStack
+    ? formatStackFrames(error) + describeCauses(error)
+    : "";
+  const block = blockWithoutStack.error === null ? blockWithoutStack : {
+    ...blockWithoutStack,
+    error: truncateText(blockWithoutStack.error + details, MAX_ERROR_LENGTH),
+  };
   if (writesDeadLetters(input)) {
     return toDeadLetterQueue(
       input,
@@ -555,6 +556,9 @@ function decideRetry(
 function decisionWithPace(settlement: Settlement, { delayMs: _, ...localPace }: Pace): Decision {
   return { settlement, ...localPace };
 }
+
+/** Maximum length of a dead letter's `error`, which may quote a whole response. */
+const MAX_ERROR_LENGTH = 65_536;
 
 /** Maximum length of a native dead letter's description, in UTF-16 units. Contract: A15. */
 const MAX_DESCRIPTION_LENGTH = 4096;

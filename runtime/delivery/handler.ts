@@ -86,7 +86,7 @@ export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientI
     const layer = {
       handle: isBuiltInMiddleware(handle)
         ? handle.bind(plugin)
-        : guardUserMiddleware(watchMiddlewareForMissingNext(plugin, handle, client.emit)),
+        : guardUserMiddleware(watchMiddlewareForMissingNext(plugin, handle)),
       outerBuiltIn: isOuterBuiltIn ? handle : undefined,
       ...(isActive && { active: isActive.bind(plugin) }),
     };

@@ -1,13 +1,13 @@
 /**
- * Calls the user's key functions (`concurrency.key` and `rateLimit.key`), and warns of two mistakes
- * that compile but silently disable the limit: a function that never finds a key, and a function
- * that reads an encrypted field.
+ * Calls the user's key functions (`concurrency.key` and `rateLimit.key`), and detects two mistakes
+ * that compile but disable the limit. A function that never finds a key causes a warning. A function
+ * that reads an encrypted field stops its messages from running.
  *
  * @module
  */
 
 import type { JsonObject } from "../../core/envelope.ts";
-import { Once } from "../../core/once.ts";
+import { DependencyError } from "../../core/errors.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import type { Flow, KeyedMessage, KeyOf } from "../api/flow_options.ts";
 import { normalizeComputedKey } from "../api/keys.ts";
@@ -20,7 +20,8 @@ export class KeyWatch {
   readonly #warn: (message: string) => void;
   /** How often each function has returned `undefined`; Infinity once it returns anything else. */
   readonly #missCounts: WeakMap<KeyOf, number> = new WeakMap();
-  readonly #comparedUrns: Once = new Once();
+  /** The URNs of which a message has had the same keys after its decryption. */
+  readonly #passedUrns: Set<string> = new Set();
 
   constructor(warn: (message: string) => void) {
     this.#warn = warn;
@@ -42,23 +43,26 @@ export class KeyWatch {
   }
 
   /**
-   * Warns if decrypting a message changes one of its keys. It checks only the first decrypted
-   * message of each URN, and prints neither key.
+   * Checks that decrypting a message changes none of its keys, until one message of its URN passes.
+   *
+   * @throws {DependencyError} if it does. The message is not at fault, so it keeps its attempts, and
+   *   waits for a corrected worker. The error prints neither key.
    */
   compare(
     { byKey, rateLimits }: Pick<Flow, "byKey" | "rateLimits">,
     encrypted: KeyedMessage,
     decryptedData: JsonObject,
   ): void {
-    if (!this.#comparedUrns.first(encrypted.urn)) return;
+    if (this.#passedUrns.has(encrypted.urn)) return;
     const limitsByOption = { "rateLimit.key": rateLimits, "concurrency.key": byKey ? [byKey] : [] };
     for (const [option, limits] of Object.entries(limitsByOption)) {
       if (!limits.some(({ key }) => key && keyDiffersFor(decryptedData, key, encrypted))) continue;
-      this.#warn(
-        `'${option}' reads an encrypted field of '${encrypted.urn}' and sees only ciphertext; ` +
-          "take the key from an unencrypted field, such as an id",
+      throw new DependencyError(
+        `Cannot handle '${encrypted.urn}': '${option}' reads an encrypted field, and sees only ` +
+          "ciphertext, so its limit would not hold; take the key from an unencrypted field",
       );
     }
+    this.#passedUrns.add(encrypted.urn);
   }
 }
 

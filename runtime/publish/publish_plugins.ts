@@ -28,6 +28,7 @@ import { acceptAnyValue, type MessageOptions, PUBLISH_CHECKS } from "../api/publ
 import { mayHoldLongInteger, parseExactly } from "../../core/numbers.ts";
 import type { PortabilityFaultListener } from "../../core/portable.ts";
 import type { Publishable } from "../delivery/companion_link.ts";
+import { assertNameFits } from "./input_limits.ts";
 import type { Outgoing } from "../../transports/kit/transport.ts";
 
 /** Validates each field that a plugin may change. */
@@ -132,6 +133,8 @@ export class PublishMessage implements PublishContext {
   /** Returns a new context for the same message, with further changes applied. */
   with(changes: PublishChange = {}): PublishMessage {
     const checkedChanges = checkOptions(changes, CHANGE_CHECKS);
+    assertNameFits("queue name", checkedChanges.queue);
+    assertNameFits("trace id", checkedChanges.traceId);
     const mergedChanges = { ...this.#changes, ...checkedChanges };
     return new PublishMessage(this.#encoded, this.signal, mergedChanges, this.#payloadCache);
   }

@@ -5,16 +5,13 @@
  * @module
  */
 
-import type { Clock } from "../../core/clock.ts";
 import { type PortabilityFaultListener, warnOnceEach } from "../../core/portable.ts";
 import type { Outgoing, Transport } from "../../transports/kit/transport.ts";
 import type { EventHub } from "../api/events.ts";
-import { looksLikeTimestamp, type MessageOptions } from "../api/publish_options.ts";
 
 /** The parts of a client that the warnings use. */
 interface WarningEnvironment {
   readonly transport: Transport;
-  readonly clock: Clock;
   readonly hub: EventHub;
 }
 
@@ -26,7 +23,6 @@ export class PublishWarnings {
     this.#env.hub.emit({ level: "warn", type: "warning", code: "notPortable", message })
   );
   #hasWarnedOfDroppedKey = false;
-  #hasWarnedOfTimestamp = false;
 
   constructor(env: WarningEnvironment) {
     this.#env = env;
@@ -46,14 +42,5 @@ export class PublishWarnings {
       "not support keys. If a worker needs the key, set its `concurrency.key` to a function that " +
       "reads the key from the message's data";
     this.#env.hub.emit({ level: "warn", type: "warning", code: "keyDropped", message });
-  }
-
-  warnOfTimestamp(queue: string, { delayMs = 0 }: MessageOptions): void {
-    if (this.#hasWarnedOfTimestamp || !looksLikeTimestamp(delayMs, this.#env.clock)) return;
-    this.#hasWarnedOfTimestamp = true;
-    const message =
-      `a message to '${queue}' will wait for decades, because its 'delayMs' is ${delayMs}; ` +
-      "for a timestamp, write `at: new Date(timestamp)`";
-    this.#env.hub.emit({ level: "warn", type: "warning", code: "longDelay", message });
   }
 }

@@ -48,6 +48,7 @@ import {
 } from "./publish_errors.ts";
 import {
   acceptAnyValue,
+  assertNoTimestamp,
   type MessageOptions,
   PUBLISH_CHECKS,
   type PublishItem,
@@ -67,6 +68,7 @@ import {
   PublishMessage,
   type PublishPlugin,
 } from "./publish_plugins.ts";
+import { assertKeyAndHeadersFit, assertNameFits } from "./input_limits.ts";
 import { PublishWarnings } from "./publish_warnings.ts";
 import { validateData } from "./validate_data.ts";
 
@@ -197,9 +199,11 @@ export class Publisher {
     const options = checkOptions(rawOptions, RAW_CHECKS);
     plainName("queue", queue);
     if (!isBytes(body)) refuseOption("body", body, "a Uint8Array");
+    assertNameFits("queue name", queue);
+    assertNoTimestamp(options, this.#env.clock);
     const outgoing = this.#createOutgoing(queue, copyBytes(body), options);
+    assertKeyAndHeadersFit(outgoing);
     if (outgoing.headers) this.#env.transport.checkHeaders?.(queue, outgoing.headers);
-    this.#warnings.warnOfTimestamp(queue, options);
     const deadline = this.#beginPublish(options);
     try {
       const outcomes = await this.#send(queue, [outgoing], deadline);
@@ -477,6 +481,10 @@ export class Publisher {
     queue: string,
     options: MessageOptions & { readonly createdAtMs?: number },
   ): Encoded {
+    assertNameFits("URN", urn);
+    assertNameFits("queue name", queue);
+    assertNameFits("trace id", options.traceId);
+    assertNoTimestamp(options, this.#env.clock);
     const { createdAtMs = this.#env.clock.now() } = options;
     const { body, id, traceId } = encodeNew(urn, data as object, {
       queue,
@@ -496,7 +504,6 @@ export class Publisher {
       canonical: true,
       ...(options.cancelable && { cancelId: id }),
     };
-    this.#warnings.warnOfTimestamp(queue, options);
     return { queue, outgoing, id, urn, traceId, createdAtMs, options };
   }
 
@@ -507,6 +514,7 @@ export class Publisher {
   #checkNew(message: Prepared): Prepared {
     const { queue, outgoing: { body, headers } } = message;
     assertWithinLimits(queue, body, this.#limits);
+    assertKeyAndHeadersFit(message.outgoing);
     if (headers) this.#env.transport.checkHeaders?.(queue, headers);
     return message;
   }

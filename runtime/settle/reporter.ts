@@ -16,7 +16,6 @@ import type { Outcome } from "../delivery/decide.ts";
 import type { ConsumeResult } from "../api/run_options.ts";
 import type { BabelQueueEvent, DropReason, EventSubject, WarningCode } from "../api/events.ts";
 import type { ExaminationWarning } from "../delivery/examine.ts";
-import { looksLikeTimestamp } from "../api/publish_options.ts";
 import { brokerWaitMs } from "../api/retry.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
@@ -141,7 +140,6 @@ export class Reporter {
       case "release": {
         const type = settlement.kind === "retry" ? "retried" : "released";
         const delayMs = this.#totalDelayMs(settlement, active);
-        this.#warnOfTimestamp(active, delayMs);
         this.counts[type]++;
         return this.emit(active, { level: "info", type, delayMs });
       }
@@ -184,14 +182,6 @@ export class Reporter {
           deadLetterQueue: "",
         });
     }
-  }
-
-  #warnOfTimestamp(active: ActiveDelivery, delayMs: number): void {
-    if (!looksLikeTimestamp(delayMs, this.#env.clock)) return;
-    const text = `a message from '${active.delivery.queue}' will wait for decades, because its ` +
-      `delay is ${delayMs} ms; DeferError and RetryAfterError take a duration, so for a ` +
-      "timestamp, pass `Math.max(0, timestamp - Date.now())`";
-    this.#warnOnce("longDelay", text, active);
   }
 
   /**

@@ -459,7 +459,7 @@ for (const { what, options } of INCOMPLETE_OPTIONS) {
 }
 
 test("an instance that an earlier plugin adds is published as its toJSON() says", async () => {
-  await using bq = new BabelQueue(memory(), { queue: "users" });
+  const bq = new BabelQueue(memory(), { queue: "users" });
   const page = new URL("https://example.com/users/7");
   bq.use({
     name: "links",
@@ -467,6 +467,7 @@ test("an instance that an earlier plugin adds is published as its toJSON() says"
   });
   await bq.use(gdpr({ schemas, cipher })).publish(URN, { email: CANARY });
   const [body] = await peekBodies(bq, "users");
+  await bq.close();
   assert.equal(JSON.parse(body!).data.page, "https://example.com/users/7");
   assertNoCanary(body!);
 });

@@ -742,3 +742,13 @@ test("validateSchema() ignores an undefined field, unless it is required", () =>
   assert.equal(validateSchema(order, { id: undefined }), "id: not_an_integer");
   assert.equal(validateSchema(order, { id: 1, coupon: null }), "coupon: not_a_string");
 });
+
+test("mapProvider() accepts a schema of 2,048 JSON levels, and refuses a deeper one by its URN", () => {
+  let deep: object = { type: "string" };
+  for (let level = 1; level < 2_048; level++) deep = { items: deep };
+  mapProvider({ [URN]: deep as never });
+  assert.throws(() => mapProvider({ [URN]: { items: deep } as never }), {
+    code: "invalid_option",
+    message: new RegExp(`'${URN}': it is nested more than 2048 levels`),
+  });
+});

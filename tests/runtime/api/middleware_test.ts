@@ -60,7 +60,7 @@ test("a middleware and the handler receive the same context object", async () =>
 test("if a middleware skips next(), the message is acknowledged without running the handler", async () => {
   await withClient({}, async ({ bq, transport, seen, clock }) => {
     let handlerRuns = 0;
-    bq.use(() => "not today");
+    bq.use((_ctx, _next) => "not today");
     bq.use((_, next) => next());
     bq.handle(URN, () => void handlerRuns++);
     await bq.publish(URN, {});

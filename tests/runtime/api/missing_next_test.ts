@@ -28,8 +28,6 @@ interface MiddlewareCase {
   readonly handle: Middleware;
   /** The error that each message fails with, if any. The handler's own error is "broken". */
   readonly failure?: RegExp;
-  /** The code of the only expected warning, if any. */
-  readonly warning?: string;
 }
 
 const MIDDLEWARE_CASES: readonly MiddlewareCase[] = [
@@ -56,7 +54,7 @@ const MIDDLEWARE_CASES: readonly MiddlewareCase[] = [
   {
     what: "has no next parameter",
     handle: ({ urn, headers }) => ({ urn, ...headers }),
-    warning: "handlerSkipped",
+    failure: /has no 'next' parameter/,
   },
   { what: "filters messages", handle: filter },
   {
@@ -85,14 +83,12 @@ const MIDDLEWARE_CASES: readonly MiddlewareCase[] = [
   },
 ];
 
-for (const { what, handle, failure, warning } of MIDDLEWARE_CASES) {
+for (const { what, handle, failure } of MIDDLEWARE_CASES) {
   const forms = [
     { form: "a middleware", plugin: handle },
     { form: "a plugin's handle hook", plugin: { name: "own", handle } },
   ];
-  const result = `fails ${failure ? "every" : "no"} message, with ${
-    warning ? "one" : "no"
-  } warning`;
+  const result = `fails ${failure ? "every" : "no"} message`;
   for (const { form, plugin } of forms) {
     test(`${form} that ${what} ${result}`, async () => {
       await withClient({ maxAttempts: 1, deadLetter: true }, async ({ bq, seen, clock }) => {
@@ -101,37 +97,40 @@ for (const { what, handle, failure, warning } of MIDDLEWARE_CASES) {
         const { failed } = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
         assert.equal(failed, failure ? 2 : 0);
         for (const { error } of seen.of("failed")) assert.match(String(error), failure!);
-        const codes = seen.of("warning").map(({ code }) => code);
-        assert.deepEqual(codes, warning ? [warning] : []);
+        assert.deepEqual(seen.of("warning"), []);
       });
     });
   }
 }
 
-const PUBLISH_HOOKS: readonly { what: string; plugin: Plugin; warnings: string[] }[] = [
+test("a publish hook without a next parameter fails every publish", () =>
+  withClient({}, async ({ bq }) => {
+    bq.use({ name: "audit", publish: () => Promise.resolve("") });
+    for (const n of [1, 2]) {
+      await assert.rejects(bq.publish(URN, { n }), {
+        code: "invalid_option",
+        message: /hook of 'audit' has no 'next' parameter/,
+      });
+    }
+  }));
+
+const PUBLISH_HOOKS: readonly { what: string; plugin: Plugin }[] = [
   {
-    what: "without a next parameter causes one warning",
-    plugin: { name: "takes no next", publish: () => Promise.resolve("") },
-    warnings: ["publishSkipped"],
-  },
-  {
-    what: "without a next parameter causes no warning if its plugin has active()",
+    what: "without a next parameter is accepted if its plugin has active()",
     plugin: { name: "is a dry run", active: () => true, publish: () => Promise.resolve("") },
-    warnings: [],
   },
   {
-    what: "that declares next but skips it causes no warning",
+    what: "that declares next but skips it is accepted",
     plugin: { name: "filters", publish: (_message, _next) => Promise.resolve("") },
-    warnings: [],
   },
 ];
 
-for (const { what, plugin, warnings } of PUBLISH_HOOKS) {
+for (const { what, plugin } of PUBLISH_HOOKS) {
   test(`a publish hook ${what}`, () =>
     withClient({}, async ({ bq, seen }) => {
       bq.use(plugin);
       for (const n of [1, 2]) assert.equal(await bq.publish(URN, { n }), "");
-      assert.deepEqual(seen.of("warning").map(({ code }) => code), warnings);
+      assert.deepEqual(seen.of("warning"), []);
     }));
 }
 

@@ -94,7 +94,6 @@ const PUBLISH_WARNINGS = [
     data: { type: "Buffer", data: [1], stars: { 0: 1 } },
     codes: [],
   },
-  { what: "a timestamp as delayMs", options: { delayMs: NOW_MS }, codes: ["longDelay"] },
   // A delay is taken for a timestamp only if it is within two years of the current Unix time.
   { what: "a delay of a century", options: { delayMs: 36_500 * 86_400_000 }, codes: [] },
   { what: "a distant date", options: { at: new Date(2 * NOW_MS) }, codes: [] },
@@ -108,26 +107,23 @@ for (const { what, data = {}, options = {}, codes } of PUBLISH_WARNINGS) {
     }));
 }
 
-const HANDLER_WARNINGS = [
-  { what: "a timestamp in DeferError", error: new DeferError(NOW_MS + 500), codes: ["longDelay"] },
-  {
-    what: "a timestamp in RetryAfterError",
-    error: new RetryAfterError(NOW_MS + 500),
-    codes: ["longDelay"],
-  },
-  { what: "a DeferError of 30 days", error: new DeferError(30 * 86_400_000), codes: [] },
-];
+test("publish() and publishRaw() refuse a timestamp as delayMs, and send nothing", () =>
+  withClient({}, async ({ bq }) => {
+    const refusal = { code: "invalid_option", message: /for a timestamp, write `at:/ };
+    await assert.rejects(bq.publish(URN, {}, { delayMs: NOW_MS }), refusal);
+    await assert.rejects(bq.publishRaw("shop", new Uint8Array(1), { delayMs: NOW_MS }), refusal);
+    assert.equal((await bq.size()).delayed, 0);
+  }));
 
-for (const { what, error, codes } of HANDLER_WARNINGS) {
-  test(`${what} delays two messages, and emits ${describeWarnings(codes)}`, () =>
-    withClient({}, async (fixture) => {
-      const { bq } = fixture;
-      bq.handle(URN, () => Promise.reject(error));
-      for (let count = 0; count < 2; count++) await bq.publish(URN, {});
-      await bq.consume({ waitMs: 0 });
-      assert.deepEqual(warningCodes(fixture), codes);
-      assert.equal((await bq.size()).delayed, 2);
-    }));
+for (const DelayError of [DeferError, RetryAfterError]) {
+  test(`${DelayError.name} refuses a timestamp, but accepts a century`, () => {
+    assert.throws(() => new DelayError(Date.now() + 500), {
+      code: "invalid_option",
+      message: /that is a timestamp/,
+    });
+    const centuryMs = 36_500 * 86_400_000;
+    assert.equal(new DelayError(centuryMs).delayMs, centuryMs);
+  });
 }
 
 test("the dead letter of a thrown object shows its status, and no other field", () =>

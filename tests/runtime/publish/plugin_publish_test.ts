@@ -229,7 +229,7 @@ test("if a plugin calls next() twice, publish() rejects and sends the message on
 
 test("if a plugin does not call next(), nothing is sent and the caller gets the plugin's id", async () => {
   await withClient({}, async ({ bq }) => {
-    bq.use({ name: "sink", publish: () => Promise.resolve("elsewhere") });
+    bq.use({ name: "sink", publish: (_message, _next) => Promise.resolve("elsewhere") });
     assert.equal(await bq.publish(URN, {}), "elsewhere");
     assert.deepEqual(await bq.publishMany([{ message: URN, data: {} }]), ["elsewhere"]);
     assert.deepEqual(await dataOn(bq), []);

@@ -184,6 +184,7 @@ export class BabelQueue implements AsyncDisposable {
       publish: this.#publisher.publish.bind(this.#publisher),
       emit,
       limits,
+      copyFor: (name) => transport.forCompanion?.copyFor?.(name),
     };
     const sourceOf = (name: string): string | undefined => transport.forCompanion?.sourceOf?.(name);
     this.internals = {

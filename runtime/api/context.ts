@@ -174,6 +174,8 @@ export interface ContextParts {
   readonly bigint: boolean | undefined;
   /** The client's limits on the size and nesting of a received body. */
   readonly limits: Required<BodyLimits>;
+  /** Returns the transport's tag for its consumer group or subscription on a queue, if it has one. */
+  readonly copyFor?: ((queue: string) => string | undefined) | undefined;
   /** Throws if a key function returns a different key for the decrypted payload. */
   readonly checkKeys?: ((encrypted: unknown, decrypted: unknown) => void) | undefined;
   readonly emit: (event: BabelQueueEvent) => void;
@@ -193,6 +195,7 @@ export interface ContextParts {
     progressed(): void;
     beforeMark: BeforeMark | undefined;
     hasMark: boolean;
+    unfinishedTransactions: number;
     outermostMiddleware: object | undefined;
     untimed<T>(work: Promise<T>): Promise<T>;
     readonly hasRateLimit: boolean;
@@ -351,6 +354,11 @@ export class MessageContext implements HandlerContext {
    */
   get "~run"(): ContextParts["run"] {
     return this.#parts.run;
+  }
+
+  /** Identifies the consumer group or subscription, on brokers where several can read one queue. */
+  get "~copyFor"(): string | undefined {
+    return this.#parts.copyFor?.(this.queue);
   }
 
   /** The handler's message definition and the client's plugins, which `gdpr` reads. */

@@ -74,6 +74,7 @@ export interface HandlerRunner {
   /** The client's `maxAttempts`, which a handler may override. */
   readonly maxAttempts: number;
   readonly limits: ContextParts["limits"];
+  readonly copyFor: ContextParts["copyFor"];
 }
 
 /** Adds a plugin to `runner`. Running handlers and open subscriptions keep their old plugins. */
@@ -155,6 +156,7 @@ export function createContext(
     data: body.data,
     bigint: route.bigint,
     limits: runner.limits,
+    copyFor: runner.copyFor,
     emit: runner.emit,
     errorRedactors: [],
     run,

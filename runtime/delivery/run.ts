@@ -57,6 +57,8 @@ export class Run {
   saveProgress: SaveProgress | undefined;
   /** True once the handler's transaction has marked the message as processed (idempotency). */
   hasMark = false;
+  /** How many calls of `withTransaction` are in progress, or have failed after an abort. */
+  unfinishedTransactions = 0;
   /** True if this run counts towards a rate limit. */
   hasRateLimit = false;
   /**

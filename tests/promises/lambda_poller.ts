@@ -23,7 +23,7 @@ export async function pollForLambda(
 ): Promise<void> {
   // The real poller runs inside AWS, where no NAT drops its connections.
   const aws = bareClient(trial.event === "a silent drop" ? directUrl : url);
-  const invoke = sqsLambda(bq);
+  const invoke = sqsLambda(bq, { reportBatchItemFailures: true });
   const { QueueUrl } = await aws.send(new GetQueueUrlCommand({ QueueName: queue }));
   const poll = async (): Promise<void> => {
     const { Messages = [] } = await aws.send(

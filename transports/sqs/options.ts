@@ -124,6 +124,9 @@ export interface SqsOptions {
    * How long a received message is hidden from other workers, in milliseconds: from 1 second to 12
    * hours, rounded up to whole seconds. A worker extends it while the message's handler runs.
    *
+   * Without this option, a worker also lengthens a queue's timeout, up to 15 minutes, after a
+   * blocked event loop has outlasted it.
+   *
    * @default {the queue's, else 30000}
    */
   readonly visibilityTimeoutMs?: number;

@@ -48,6 +48,7 @@ import { originalOf, SOURCE_ARN, toDelivery } from "./message.ts";
 import { MAX_VISIBILITY_MS } from "./policy.ts";
 import type { DeadLetters } from "./publishing/dead_letters.ts";
 import type { Publisher } from "./publisher.ts";
+import type { LeaseLengths } from "./receiving/lease_lengths.ts";
 import { type Receipt, Receipts } from "./receiving/receipts.ts";
 
 const MAX_CONCURRENT_RECEIVES = 32;
@@ -78,6 +79,7 @@ export interface TransportParts {
    * A worker subscribes again after each pause, which must not repeat the checks and warnings.
    */
   readonly validatedSettings: Set<string>;
+  readonly leaseLengths: LeaseLengths;
 }
 
 /** The transport's shared state, plus the settings of one subscription. */
@@ -89,6 +91,8 @@ export interface SourceSetup extends TransportParts {
   readonly maxWaitSeconds: number;
   /** The duration of a lease, in seconds. */
   readonly visibilitySeconds: number;
+  /** True if leases may grow beyond `visibilitySeconds`. See `lease_lengths.ts`. */
+  readonly mayLengthenLeases: boolean;
   /** The size of a snapshot, or `Infinity` for any other subscription. */
   readonly maxDeliveries: number;
 }
@@ -229,7 +233,7 @@ export class SqsSource implements Source<Receipt> {
 
   /** Extends a lease. Returns its end (Unix ms), or null if the lease is lost. Contract: S31. */
   async extend(receipt: Receipt): Promise<number | null> {
-    const seconds = Math.min(this.#setup.visibilitySeconds, this.#secondsToCap(receipt));
+    const seconds = Math.min(this.#leaseSeconds, this.#secondsToCap(receipt));
     // A lease that has reached the cap cannot grow. The worker emits `leaseLost` when it expires.
     const extendsLease = this.#context.clock.elapsed() + seconds * 1_000 > receipt.hiddenUntilMs;
     if (extendsLease && await this.#receipts.changeVisibility(receipt, seconds) === "expired") {
@@ -239,7 +243,23 @@ export class SqsSource implements Source<Receipt> {
   }
 
   isExpired({ handle }: BookEntry<Receipt>): boolean {
+    this.#observeLease(handle);
     return this.#context.clock.elapsed() >= handle.hiddenUntilMs;
+  }
+
+  /** Called for a delivery that the worker leaves unsettled, as after losing its lease. */
+  forget(receipt: Receipt): void {
+    this.#observeLease(receipt);
+  }
+
+  #observeLease(receipt: Receipt): void {
+    const { mayLengthenLeases, leaseLengths } = this.#setup;
+    if (mayLengthenLeases) leaseLengths.observe(this.#book.queue, receipt);
+  }
+
+  get #leaseSeconds(): number {
+    const { visibilitySeconds, leaseLengths } = this.#setup;
+    return Math.max(visibilitySeconds, leaseLengths.secondsFor(this.#book.queue));
   }
 
   /** Requeues a message that no worker will settle. A failure only causes a warning. */
@@ -295,7 +315,7 @@ export class SqsSource implements Source<Receipt> {
 
   /** Polls once. Returns null when SQS has no message, and an empty list when all were skipped. */
   async #poll(maxMessages: number, waitSeconds: number): Promise<Delivery[] | null> {
-    const { visibilitySeconds: visibilityTimeout } = this.#setup;
+    const visibilityTimeout = this.#leaseSeconds;
     const { stopped, options: { snapshot } } = this.#book;
     const { clock } = this.#context;
     // SQS refuses a visibility timeout beyond the cap. To be safe, the 12 hours start before the
@@ -303,15 +323,15 @@ export class SqsSource implements Source<Receipt> {
     const capMs = clock.elapsed() + MAX_VISIBILITY_MS;
     const poll = { endMs: clock.elapsed() + waitSeconds * 1_000 };
     this.#pollsInFlight.add(poll);
-    const messages = await this.#requestMessages(maxMessages, waitSeconds).finally(() =>
-      this.#pollsInFlight.delete(poll)
-    );
+    const messages = await this.#requestMessages(maxMessages, waitSeconds, visibilityTimeout)
+      .finally(() => this.#pollsInFlight.delete(poll));
     const nowMs = clock.elapsed();
     const deliveries: Delivery[] = [];
     for (const native of messages) {
       const receipt = {
         native,
         hiddenUntilMs: nowMs + visibilityTimeout * 1_000,
+        renewedAtMs: nowMs,
         maxHiddenUntilMs: capMs,
       };
       if (stopped.aborted) void this.#book.track(this.giveBack(receipt));
@@ -322,8 +342,12 @@ export class SqsSource implements Source<Receipt> {
     return messages.length === 0 ? null : deliveries;
   }
 
-  async #requestMessages(max: number, waitSeconds: number): Promise<readonly ReceivedMessage[]> {
-    const { connection, visibilitySeconds: visibilityTimeout, fifo } = this.#setup;
+  async #requestMessages(
+    max: number,
+    waitSeconds: number,
+    visibilityTimeout: number,
+  ): Promise<readonly ReceivedMessage[]> {
+    const { connection, fifo } = this.#setup;
     const { queue, ended, options: { snapshot } } = this.#book;
     const attempt = fifo ? this.#takeReceiveAttempt(waitSeconds) : undefined;
     try {

@@ -7,6 +7,7 @@
  */
 
 import {
+  BabelQueueError,
   type Book,
   defineTransport,
   type Driver,
@@ -38,9 +39,11 @@ import { checkHeaders, SOURCE_QUEUE_ATTRIBUTE } from "./message.ts";
 import { type ResolvedOptions, resolveOptions, type SqsOptions } from "./options.ts";
 import { companionSupport, sqsCapabilities, sqsPolicy } from "./policy.ts";
 import { Publisher } from "./publisher.ts";
-import { originOf } from "./lambda/event.ts";
+import { deleteRecords } from "./lambda/deletion.ts";
+import { originOf, type SqsRecord } from "./lambda/event.ts";
 import { redeliverAfter, type RedeliverOptions, type Redelivery } from "./lambda/redelivery.ts";
 import { type WaitingRecord, WaitingRecords } from "./lambda/waiting.ts";
+import { LeaseLengths } from "./receiving/lease_lengths.ts";
 import type { Receipt } from "./receiving/receipts.ts";
 import { SqsSource, type TransportParts } from "./subscription.ts";
 import { createToolSupport } from "./admin/tool_support.ts";
@@ -95,6 +98,13 @@ export interface SqsTransport extends Transport {
    * @internal Exported for the packages of this library.
    */
   copyWaiting(messages: readonly WaitingRecord[], options?: SignalOptions): Promise<boolean[]>;
+  /**
+   * Deletes messages of a Lambda event. `sqsLambda` uses it before it fails an invocation.
+   *
+   * @throws {ConnectionError} if SQS does not confirm every deletion.
+   * @internal Exported for the packages of this library.
+   */
+  deleteRecords(records: readonly SqsRecord[], options?: SignalOptions): Promise<void>;
 }
 
 /**
@@ -191,6 +201,12 @@ export function sqs(
     ): Promise<void> {
       await createQueues(requireOpen("create queues").connection, queues, queueOptions, resolved);
     },
+    async deleteRecords(
+      records: readonly SqsRecord[],
+      deleteOptions: SignalOptions = {},
+    ): Promise<void> {
+      await deleteRecords(requireOpen("delete messages").connection, records, deleteOptions);
+    },
     async redeliverAfter(
       queue: string,
       messages: readonly Redelivery[],
@@ -211,7 +227,7 @@ async function openTransport(
   context: TransportContext,
   { signal, closed }: OpenOptions<Receipt>,
 ): Promise<TransportParts> {
-  warnOfErasedSettings(options, context);
+  assertNoErasedSettings(options);
   let connection: BrokerConnection | undefined;
   try {
     connection = new BrokerConnection(
@@ -230,6 +246,7 @@ async function openTransport(
       deadLetters: new DeadLetters(options, connection, publisher),
       nativeMessages: new WeakMap(),
       validatedSettings: new Set(),
+      leaseLengths: new LeaseLengths(context.clock),
     };
   } catch (error) {
     connection?.close();
@@ -238,20 +255,20 @@ async function openTransport(
 }
 
 /**
- * Warns if an unset value in `clientOptions`, such as a missing environment variable, erases one of
+ * Throws if an unset value in `clientOptions`, such as a missing environment variable, erases one of
  * the transport's settings. Restoring the setting could move a working program to another account.
  */
-export function warnOfErasedSettings(options: ResolvedOptions, context: TransportContext): void {
+export function assertNoErasedSettings(options: ResolvedOptions): void {
   const overrides: Readonly<Record<string, unknown>> = { ...options.clientOptions };
   const erased = (["region", "endpoint", "credentials"] as const)
     .filter((name) => options[name] && name in overrides && !overrides[name]);
   if (erased.length === 0) return;
-  const message =
-    `unset values in 'clientOptions' erase these settings of the transport: ${
-      erased.join(", ")
-    }. The AWS SDK uses its defaults instead, so requests may go to another address or account. ` +
-    "Remove the unset keys from 'clientOptions'";
-  context.emit({ type: "warning", code: "setting", message });
+  throw new BabelQueueError(
+    "invalid_option",
+    "Cannot use option 'clientOptions': its unset values erase these settings of the transport: " +
+      `${erased.join(", ")}. The AWS SDK would use its defaults instead, so requests could go to ` +
+      "another address or account. Remove the unset keys from 'clientOptions'",
+  );
 }
 
 /**
@@ -291,6 +308,8 @@ async function createSource(
     maxWaitSeconds: options.waitSeconds,
     visibilitySeconds: options.visibilitySeconds ?? queueSettings?.visibilitySeconds ??
       DEFAULT_VISIBILITY_SECONDS,
+    // Every worker sets `keepsOrder`. Other subscribers may let a lease expire on purpose.
+    mayLengthenLeases: book.options.keepsOrder === true && options.visibilitySeconds === undefined,
     maxDeliveries: snapshot ? (await readQueueSize(connection, queue)).ready : Infinity,
   });
 }

@@ -51,7 +51,8 @@ const RECORD = {
 };
 const RECEIVERS = {
   receiveMessages: (bq: BabelQueue) => receiveMessages(bq, [{ body: LIMITED }]),
-  sqsLambda: (bq: BabelQueue) => sqsLambda(bq)({ Records: [RECORD] }),
+  sqsLambda: (bq: BabelQueue) =>
+    sqsLambda(bq, { reportBatchItemFailures: true })({ Records: [RECORD] }),
 };
 
 for (const [name, receive] of Object.entries(RECEIVERS)) {

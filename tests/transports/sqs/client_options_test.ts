@@ -1,5 +1,5 @@
 /**
- * Tests the warning for an unset value in `clientOptions` that erases a setting of the transport
+ * Tests the error for an unset value in `clientOptions` that erases a setting of the transport
  * (`transports/sqs/transport.ts`).
  *
  * Without a region or credentials, the AWS SDK queries the instance metadata service. So the tests
@@ -10,10 +10,9 @@
  */
 
 import assert from "node:assert/strict";
-import type { TransportContext } from "@bq/core/transport";
 import { sqs, type SqsOptions } from "@bq/sqs";
 import { resolveOptions } from "../../../transports/sqs/options.ts";
-import { warnOfErasedSettings } from "../../../transports/sqs/transport.ts";
+import { assertNoErasedSettings } from "../../../transports/sqs/transport.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -24,23 +23,11 @@ const SETTINGS: SqsOptions = {
   credentials: CREDENTIALS,
 };
 
-/** Creates a context that adds the message of each `setting` warning to `warnings`. */
-function recordingContext(warnings: string[]): TransportContext {
-  return context({
-    emit(event) {
-      if (event.type === "warning" && event.code === "setting") warnings.push(event.message);
-    },
-  });
+function check(options: SqsOptions, clientOptions: object): void {
+  assertNoErasedSettings(resolveOptions({ ...options, clientOptions }));
 }
 
-function warningsFor(options: SqsOptions, clientOptions: object): string[] {
-  const warnings: string[] = [];
-  warnOfErasedSettings(resolveOptions({ ...options, clientOptions }), recordingContext(warnings));
-  return warnings;
-}
-
-test("sqs: open() warns of an endpoint that clientOptions erases, and does not restore it", async () => {
-  const warnings: string[] = [];
+test("sqs: open() rejects an endpoint that clientOptions erases, and sends no request", async () => {
   const paths: string[] = [];
   // This handler answers every request itself, so nothing is sent.
   const handle = ({ path }: { path: string }): Promise<object> => {
@@ -49,12 +36,11 @@ test("sqs: open() warns of an endpoint that clientOptions erases, and does not r
   };
   const clientOptions = { requestHandler: { handle }, endpoint: undefined };
   const transport = sqs({ ...SETTINGS, clientOptions });
-  await transport.open(recordingContext(warnings)).finally(() => transport.close());
-
-  assert.equal(warnings.length, 1);
-  assert.match(warnings[0]!, /erase these settings of the transport: endpoint\./);
-  // The erased endpoint has the path `/own`.
-  assert.deepEqual(paths, ["/"]);
+  await assert.rejects(transport.open(context()).finally(() => transport.close()), {
+    code: "invalid_option",
+    message: /erase these settings of the transport: endpoint\./,
+  });
+  assert.deepEqual(paths, []);
 });
 
 for (
@@ -68,19 +54,20 @@ for (
     },
   ]
 ) {
-  test(`sqs: clientOptions with ${what} cause one warning`, () => {
-    const warnings = warningsFor(SETTINGS, clientOptions);
-    assert.equal(warnings.length, 1);
-    assert.match(warnings[0]!, new RegExp(`erase these settings of the transport: ${names}\\.`));
+  test(`sqs: clientOptions with ${what} are refused`, () => {
+    assert.throws(
+      () => check(SETTINGS, clientOptions),
+      new RegExp(`erase these settings of the transport: ${names}\\.`),
+    );
   });
 }
 
-test("sqs: undefined values in clientOptions that erase nothing cause no warning", () => {
+test("sqs: undefined values in clientOptions that erase nothing are accepted", () => {
   const clientOptions = { region: undefined, endpoint: undefined, credentials: undefined };
-  assert.deepEqual(warningsFor({}, clientOptions), []);
+  assert.doesNotThrow(() => check({}, clientOptions));
 });
 
-test("sqs: values in clientOptions that replace the settings cause no warning", () => {
+test("sqs: values in clientOptions that replace the settings are accepted", () => {
   const clientOptions = { region: "us-west-2", endpoint: "http://127.0.0.1:1/other" };
-  assert.deepEqual(warningsFor(SETTINGS, clientOptions), []);
+  assert.doesNotThrow(() => check(SETTINGS, clientOptions));
 });

@@ -23,6 +23,9 @@ import { withFixture } from "./fixture.ts";
 const ignore = await absentSqs();
 const broker = brokerOfFile(ignore, () => startSqs());
 
+/** For a trigger with `ReportBatchItemFailures`. `default_trigger_test.ts` tests the default. */
+const REPORTING = { reportBatchItemFailures: true } as const;
+
 interface RecordOptions {
   readonly queue?: string;
   readonly receiveCount?: number;
@@ -72,7 +75,7 @@ test("sqsLambda() reports the failed records, and gives handlers attempt, queue,
       calls.push({ n, attempt, queue, key, headers: { ...headers }, replay });
       if (n === 1) throw new Error("no");
     });
-    const handler = sqsLambda(bq) satisfies SQSHandler;
+    const handler = sqsLambda(bq, REPORTING) satisfies SQSHandler;
     const attributes = { "bq-job": URN, "bq-schema-version": "1", "bq-replay-bypass": "1" };
     const Records = [
       record(1, { group: "t" }),
@@ -106,7 +109,7 @@ test("with deadLetter off, sqsLambda() reports poison, an unsupported version an
       record(3, { receiveCount: 3 }),
     ];
     // Reporting the records leaves them to the queue's RedrivePolicy.
-    assert.deepEqual(reportedIds(await sqsLambda(bq)({ Records })), ["1", "2", "3"]);
+    assert.deepEqual(reportedIds(await sqsLambda(bq, REPORTING)({ Records })), ["1", "2", "3"]);
     assert.deepEqual(ran, [3]);
   }));
 
@@ -121,7 +124,7 @@ for (const deadLetter of [true, false]) {
           hookCalls.push({ data, attempt, error: (error as Error).message, deadLettersSoFar });
         },
       });
-      const response = await sqsLambda(bq)({
+      const response = await sqsLambda(bq, REPORTING)({
         Records: [record(1), record(2, { receiveCount: 3 })],
       });
       assert.deepEqual(reportedIds(response), deadLetter ? ["1"] : ["1", "2"]);
@@ -143,12 +146,12 @@ test("a FIFO group stops at its first failure while other groups continue, with 
       ran.push(n);
       return n === 1 ? Promise.reject(new Error("no")) : undefined;
     });
-    assert.deepEqual(reportedIds(await sqsLambda(bq)({ Records })), ["1", "3", "4"]);
+    assert.deepEqual(reportedIds(await sqsLambda(bq, REPORTING)({ Records })), ["1", "3", "4"]);
     assert.deepEqual(ran.sort(), [0, 1, 2, 5]);
   });
   await withClient({}, async ({ bq }) => {
     bq.handleBatch(URN, (items) => items.find(({ data }) => data.n === 1)?.fail(new Error("no")));
-    assert.deepEqual(reportedIds(await sqsLambda(bq)({ Records })), ["1", "3", "4"]);
+    assert.deepEqual(reportedIds(await sqsLambda(bq, REPORTING)({ Records })), ["1", "3", "4"]);
   });
 });
 
@@ -173,7 +176,9 @@ for (const { failuresOfEach, runsOfEach, deadLettered } of FAILING_GROUPS) {
       const all = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9];
       let remaining = all;
       for (let receiveCount = 1; receiveCount <= 10; receiveCount++) {
-        const response = await sqsLambda(bq)({ Records: fifoGroup(remaining, { receiveCount }) });
+        const response = await sqsLambda(bq, REPORTING)({
+          Records: fifoGroup(remaining, { receiveCount }),
+        });
         remaining = reportedIds(response).map(Number);
       }
       assert.deepEqual({ remaining, runs, deadLettered: seen.of("deadLettered").length }, {
@@ -192,7 +197,9 @@ test("a failed follower is retried within the invocation if its delay fits in th
       if (n === 2 && attempt === 1) throw new RetryAfterError(5_000);
       if (n === 3) throw new RetryAfterError(60_000);
     });
-    const response = sqsLambda(bq)({ Records: fifoGroup([1, 2, 3, 4], { receiveCount: 3 }) }, {
+    const response = sqsLambda(bq, REPORTING)({
+      Records: fifoGroup([1, 2, 3, 4], { receiveCount: 3 }),
+    }, {
       getRemainingTimeInMillis: () => 30_000,
     });
 
@@ -218,7 +225,9 @@ test("a deferred FIFO message is reported, and not retried in the invocation", (
       return n === 2 ? Promise.reject(new DeferError(1_000)) : undefined;
     });
     assert.deepEqual(
-      reportedIds(await sqsLambda(bq)({ Records: fifoGroup([1, 2, 3], { receiveCount: 3 }) })),
+      reportedIds(
+        await sqsLambda(bq, REPORTING)({ Records: fifoGroup([1, 2, 3], { receiveCount: 3 }) }),
+      ),
       ["2", "3"],
     );
     assert.deepEqual(runs, [1, 2]);
@@ -231,7 +240,7 @@ test("sqsLambda() reports unfinished records before the function times out, and 
       signals.push(signal);
       return n === 2 ? new Promise(() => {}) : undefined;
     });
-    const handler = sqsLambda(bq);
+    const handler = sqsLambda(bq, REPORTING);
     let reported: string[] | undefined;
     const context = { getRemainingTimeInMillis: () => 3_000 };
     void handler({ Records: [1, 2, 3].map((n) => record(n)) }, context)
@@ -259,7 +268,7 @@ test("sqsLambda() stops before the timeout even if CPU-bound handlers let no tim
           if (n === 4) throw new NonRetriableError("no");
         });
         const Records = [1, 2, 3, 4, 5, 6, 7].map((n) => record(n));
-        const response = await sqsLambda(bq)({ Records }, {
+        const response = await sqsLambda(bq, REPORTING)({ Records }, {
           getRemainingTimeInMillis: () => 3_000,
         });
         // The function reserves 20% of its 3 s, which leaves time for four handlers of 600 ms.
@@ -281,7 +290,7 @@ test("after a RateLimitError, records are reported without running, and rateLimi
       ran.push(n);
       return n === 1 ? Promise.reject(new RateLimitError(5_000)) : undefined;
     });
-    const handler = sqsLambda(bq);
+    const handler = sqsLambda(bq, REPORTING);
     assert.deepEqual(reportedIds(await handler({ Records: [record(1), record(2)] })), ["1", "2"]);
     assert.deepEqual(ran, [1]);
 
@@ -297,7 +306,7 @@ test("after a RateLimitError, records are reported without running, and rateLimi
 
 test("sqsLambda() rejects a non-SQS event so that Lambda deletes nothing, and throws for invalid arguments", () =>
   withClient({}, async ({ bq }) => {
-    const handler = sqsLambda(bq);
+    const handler = sqsLambda(bq, REPORTING);
     await assert.rejects(
       handler({} as never),
       /not an SQS event \('Records' is missing or is not an array\)/,
@@ -314,7 +323,7 @@ test("sqsLambda() warns once, before any handler runs, if several records of an 
   withClient({ transport: likeSqs(), deadLetter: true }, async ({ bq, seen }) => {
     const warningsAtEachRun: number[] = [];
     bq.handle(URN, () => void warningsAtEachRun.push(seen.of("warning").length));
-    const handler = sqsLambda(bq);
+    const handler = sqsLambda(bq, REPORTING);
     for (const counts of [[3, 3], [4, 1], [4, 4], [5, 5]]) {
       await handler({ Records: counts.map((receiveCount, n) => record(n, { receiveCount })) });
     }
@@ -326,7 +335,7 @@ test("sqsLambda() warns once, before any handler runs, if several records of an 
 test("sqsLambda() warns once if its transport cannot delay retries", () =>
   withClient({ retry: { baseMs: 1_000 } }, async ({ bq, seen }) => {
     bq.handle(URN, () => Promise.reject(new Error("no")));
-    const handler = sqsLambda(bq);
+    const handler = sqsLambda(bq, REPORTING);
     for (const n of [1, 2]) {
       assert.deepEqual(reportedIds(await handler({ Records: [record(n)] })), [`${n}`]);
     }
@@ -340,7 +349,7 @@ test(
       const { peer, queue } = fixture;
       const { bq } = fixture.client({ maxAttempts: 2, deadLetter: true });
       bq.handle(URN, () => Promise.reject(new RetryAfterError(1_000)));
-      const handler = sqsLambda(bq);
+      const handler = sqsLambda(bq, REPORTING);
       /** Polls as Lambda does, with a visibility timeout that outlasts the test. */
       const invoke = async (): Promise<string[]> => {
         const message = await eventually(async () => (await peer.receive(queue, 1, 3_600))[0]);
@@ -378,7 +387,7 @@ test(
         seal: { dataType: "Binary.gzip", binaryValue: "AP+A", stringValue: null as never },
       };
       const Records = [{ ...record(1, { queue: fixture.queue }), messageAttributes }];
-      assert.deepEqual(reportedIds(await sqsLambda(bq)({ Records })), []);
+      assert.deepEqual(reportedIds(await sqsLambda(bq, REPORTING)({ Records })), []);
       const { count, seal } = (await fixture.take(fixture.dead)).MessageAttributes!;
       assert.equal(count!.DataType, "Number");
       assert.equal(count!.StringValue, "12");
@@ -411,7 +420,7 @@ test(
           fixture.makeWithOwnClient(options),
         );
         bq.handle(URN, () => Promise.reject(new RetryAfterError(1_000)));
-        await sqsLambda(bq)({
+        await sqsLambda(bq, REPORTING)({
           Records: [record(1, { queue }), record(2, { queue, receiveCount: 2 })],
         });
       }
@@ -445,7 +454,7 @@ test(
         record(n, { queue: fixture.queue, receiveCount: 3 })
       );
       Records[0]!.attributes.AWSTraceHeader = header;
-      assert.deepEqual(reportedIds(await sqsLambda(bq)({ Records })), []);
+      assert.deepEqual(reportedIds(await sqsLambda(bq, REPORTING)({ Records })), []);
       type Sent = { MessageSystemAttributes?: { AWSTraceHeader: { StringValue: string } } };
       const [published, ...copies] = proxy.of("SendMessageBatch").flatMap(({ input }) =>
         input.Entries
@@ -480,7 +489,7 @@ test(
       );
       bq.handle(URN, () => Promise.reject(new RetryAfterError(1_000)));
       const Records = [record(1, { queue }), record(2, { queue, receiveCount: 2 })];
-      const reported = reportedIds(await sqsLambda(bq)({ Records }));
+      const reported = reportedIds(await sqsLambda(bq, REPORTING)({ Records }));
       const urlOf = (action: string): unknown => Object(proxy.of(action)[0]?.input).QueueUrl;
       assert.deepEqual(
         {

@@ -90,7 +90,7 @@ async function lambdaWarnings(
 ): Promise<string[]> {
   const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 9 }, transport);
   bq.handle(URN, () => {}).pause();
-  const invoke = sqsLambda(bq);
+  const invoke = sqsLambda(bq, { reportBatchItemFailures: true });
   for (let call = 0; call < 2; call++) await invoke({ Records: [record] });
   return seen.of("warning").map(({ code, message }) => `${code}: ${message}`);
 }
@@ -306,7 +306,9 @@ redrivePolicyTest(
       attributes: { ApproximateReceiveCount: `${count}` },
       eventSourceARN: `arn:aws:sqs:us-east-1:000000000000:${fixture.queue}`,
     }));
-    const { batchItemFailures } = await sqsLambda(bq)({ Records });
+    const { batchItemFailures } = await sqsLambda(bq, { reportBatchItemFailures: true })({
+      Records,
+    });
     assert.deepEqual(batchItemFailures.map(({ itemIdentifier }) => itemIdentifier), ["0", "3"]);
     assert.equal((await bq.size(fixture.queue)).delayed, 2);
   },

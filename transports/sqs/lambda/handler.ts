@@ -1,19 +1,24 @@
 /**
  * Defines `sqsLambda`, which runs a client's handlers in a Lambda function that SQS triggers.
  *
- * Lambda polls the queue itself, and deletes every message of an event unless the response
- * _reports_ it as a failure. For each queue in the event, the function:
+ * Lambda polls the queue itself, and deletes an event's messages when the function returns. For
+ * each queue in the event, the function:
  *
  * 1. Runs the handlers, and stops them in time to respond before Lambda's timeout.
  * 2. On a standard queue, copies the _waiting_ messages (requeued without having failed) that are
  *    near `maxReceiveCount`. A copy has a new receive count, so SQS does not dead-letter it.
- * 3. Reports the other messages that must stay on the queue, and applies their retry delays.
+ * 3. Applies the retry delays of the other messages that must stay on the queue.
+ *
+ * If any message must stay, the function deletes the rest and throws (see `deletion.ts`). With
+ * `reportBatchItemFailures`, it instead _reports_ those messages in its response.
  *
  * @module
  */
 
 import {
+  asError,
   checkOptions,
+  flag,
   integer,
   messageOf,
   Once,
@@ -25,6 +30,7 @@ import {
 import type { receiveMessages } from "@bq/core/webhook";
 import type { SqsTransport } from "../transport.ts";
 import { runMessages, staysOnQueue } from "./attempts.ts";
+import { unfinishedBatchError } from "./deletion.ts";
 import {
   type LambdaContext,
   parseQueueArn,
@@ -37,9 +43,14 @@ import {
 import type { Redelivery } from "./redelivery.ts";
 import type { WaitingRecord } from "./waiting.ts";
 
-/** The fraction of the function's time reserved for steps 2 and 3, up to `MAX_RESERVED_MS`. */
+/** The fraction of the function's time reserved for calls to SQS, up to `MAX_RESERVED_MS`. */
 const RESERVED_FRACTION = 0.2;
 const MAX_RESERVED_MS = 2_000;
+/** Copies and retry delays must finish within this fraction of the reserved time. */
+const REQUEUE_FRACTION = 0.5;
+/** Deletions come last, and must finish within this fraction of the reserved time. */
+const DELETION_FRACTION = 0.9;
+const MAX_CALL_MS = 10_000;
 
 /** Options of {@linkcode sqsLambda}. */
 export interface SqsLambdaOptions {
@@ -58,6 +69,14 @@ export interface SqsLambdaOptions {
    * @default {the client's concurrency}
    */
   readonly concurrency?: number;
+  /**
+   * Lists the messages that must stay on the queue in the response, instead of throwing. Set it
+   * only if the trigger has `ReportBatchItemFailures`, because any other trigger ignores the list
+   * and deletes those messages.
+   *
+   * @default {false}
+   */
+  readonly reportBatchItemFailures?: boolean;
 }
 
 /** A Lambda handler. If it is called without a context, it has no time limit. */
@@ -68,8 +87,9 @@ export type SqsLambdaHandler = (
 
 /**
  * Creates the handler of a Lambda function. It runs the client's handlers on the messages of an SQS
- * event, and reports the messages that failed or did not finish in time. **Enable
- * `ReportBatchItemFailures` on the trigger**, or Lambda ignores the report and deletes them too.
+ * event. If a message fails or does not finish in time, the function deletes the finished messages
+ * and throws, so that Lambda keeps the rest. If the trigger has `ReportBatchItemFailures`, set
+ * `reportBatchItemFailures` to avoid those errors.
  *
  * Schemas, plugins, dead letters, batch handlers and events work as in `run()`. A retry delay
  * applies only if the client uses `sqs()` and has `sqs:ChangeMessageVisibility`. Otherwise SQS
@@ -79,14 +99,14 @@ export type SqsLambdaHandler = (
  * last attempt has had at least half of the available time, it fails as a handler timeout:
  * `onFinalFailure` runs, the job is marked `failed`, and the message is dead-lettered. The hook has
  * at most 750 ms. If the hook runs out of time, or the attempt had less than half, the message is
- * only reported as failed.
+ * only left on the queue.
  *
  * If a message crashes the function, Lambda fails the whole batch, so use a batch size of 1 where
  * that can happen.
  *
- * @param bq The client with the handlers. It connects only to publish a dead letter or a copy, or
- *   to delay a retry.
- * @param options The queue name and the concurrency.
+ * @param bq The client with the handlers. It connects only to publish a dead letter or a copy,
+ *   to delay a retry, or to delete the finished messages of a batch that has a failure.
+ * @param options The queue name, the concurrency, and how failures reach Lambda.
  * @returns The Lambda handler.
  * @throws {BabelQueueError} `invalid_option` for an invalid option.
  *
@@ -105,7 +125,11 @@ export function sqsLambda(
   options: SqsLambdaOptions = {},
 ): SqsLambdaHandler {
   if (typeof bq?.internals?.consumeFrom !== "function") refuseOption("bq", bq, "a BabelQueue");
-  const checkedOptions = checkOptions(options, { queue: plainName, concurrency: integer(1) });
+  const { reportBatchItemFailures = false, ...checkedOptions } = checkOptions(options, {
+    queue: plainName,
+    concurrency: integer(1),
+    reportBatchItemFailures: flag,
+  });
   // Throws if one of the client's options cannot work on Lambda.
   bq.internals.assertPushable();
   const { clock, emit, maxAttempts } = bq.internals;
@@ -143,14 +167,31 @@ export function sqsLambda(
     await transport.redeliverAfter(queue, retries, { signal, account });
   };
 
+  const deleteRecords = async (records: SqsRecord[], signal: AbortSignal): Promise<void> => {
+    const transport: Partial<SqsTransport> = bq.transport;
+    if (transport.deleteRecords === undefined) throw new Error("the sqs() transport is required");
+    await bq.connect({ signal });
+    await transport.deleteRecords(records, { signal });
+  };
+
   return async (event, context) => {
     const totalMs = context?.getRemainingTimeInMillis() ?? Infinity;
     const reservedMs = Math.min(totalMs * RESERVED_FRACTION, MAX_RESERVED_MS);
     const cutoffMs = clock.elapsed() + totalMs - reservedMs;
-    const batchItemFailures: SqsBatchResponse["batchItemFailures"] = [];
-    for (
-      const [arn, records] of Map.groupBy(readRecords(event), (record) => record.eventSourceARN)
-    ) {
+    const withDeadline = <T>(
+      work: (signal: AbortSignal) => Promise<T>,
+      fractionOfReserve: number = REQUEUE_FRACTION,
+    ): Promise<T> =>
+      withTimeout(
+        Math.min(cutoffMs + reservedMs * fractionOfReserve - clock.elapsed(), MAX_CALL_MS),
+        clock,
+        undefined,
+        work,
+        () => new Error("timed out waiting for a response"),
+      );
+    const allRecords = readRecords(event);
+    const keptRecords = new Set<SqsRecord>();
+    for (const [arn, records] of Map.groupBy(allRecords, (record) => record.eventSourceARN)) {
       const { queue } = parseQueueArn(arn);
       // Retries alone never take a message beyond `maxAttempts`, so higher receive counts suggest
       // that the function is crashing. Warn before any handler runs, because it may crash again.
@@ -175,17 +216,6 @@ export function sqsLambda(
         keepReplay: true,
       };
       const outcomes = await runMessages(bq, records.map(toPushedMessage), runOptions, cutoffMs);
-      // Each call to SQS below must finish within 10 seconds, and in the first half of the reserve.
-      const withDeadline = <T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> => {
-        const timeoutMs = Math.min(cutoffMs + reservedMs / 2 - clock.elapsed(), 10_000);
-        return withTimeout(
-          timeoutMs,
-          clock,
-          undefined,
-          work,
-          () => new Error("timed out waiting for a response"),
-        );
-      };
       const unfinished = outcomes.flatMap(({ result, hasWaited }, index) =>
         !staysOnQueue(result) ? [] : [{
           record: records[index]!,
@@ -209,9 +239,9 @@ export function sqsLambda(
       );
       const retries: Redelivery[] = [];
       for (const { record, delayMs } of unfinished) {
-        // A copied record is not reported, so that Lambda deletes the original.
+        // A copied record counts as finished, so that the original is deleted.
         if (copiedRecords.has(record)) continue;
-        batchItemFailures.push({ itemIdentifier: record.messageId });
+        keptRecords.add(record);
         if (delayMs > 0) retries.push({ receiptHandle: record.receiptHandle, delayMs });
       }
       if (retries.length === 0) continue;
@@ -223,7 +253,18 @@ export function sqsLambda(
         );
       });
     }
-    return { batchItemFailures };
+    if (reportBatchItemFailures || keptRecords.size === 0) {
+      const batchItemFailures = [...keptRecords].map(({ messageId }) => ({
+        itemIdentifier: messageId,
+      }));
+      return { batchItemFailures };
+    }
+    const finished = allRecords.filter((record) => !keptRecords.has(record));
+    const deletionError = finished.length === 0 ? undefined : await withDeadline(
+      (signal) => deleteRecords(finished, signal),
+      DELETION_FRACTION,
+    ).then(() => undefined, asError);
+    throw unfinishedBatchError(keptRecords.size, allRecords.length, deletionError);
   };
 }
 

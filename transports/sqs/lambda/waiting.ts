@@ -67,7 +67,7 @@ export class WaitingRecords {
       if (fifo && count !== undefined && cached === undefined) {
         const message =
           `messages from '${queue}' have not failed but have to wait (for example, for a rate ` +
-          "limit). To requeue them, the function is reporting them to Lambda as failures. " +
+          "limit). To requeue them, the function leaves them on the queue. " +
           `After ${count} receives, SQS moves such messages to the dead-letter queue. On a ` +
           "FIFO queue, keep maxReceiveCount high to leave room for these extra receives";
         connection.context.emit({

@@ -57,13 +57,22 @@ export interface BatchOptions<Action extends BatchAction> {
   readonly maxBytes?: number;
 }
 
+/** An entry that waits to be sent, and its caller. */
+interface PendingEntry<Action extends BatchAction> {
+  readonly entry: Entry<Action>;
+  /** Tells the caller that the entry's status is final. */
+  resolve(): void;
+  /** Makes the caller send a batch that includes this entry. */
+  sendBatch(batch: readonly PendingEntry<Action>[]): void;
+}
+
 /**
  * Batches the entries that are added in the same tick. A full batch is sent immediately. A partial
  * batch keeps filling while another request is in flight, because SQS charges for each request.
  */
 export class RequestBatcher<Action extends BatchAction> {
   readonly #options: BatchOptions<Action>;
-  readonly #pending: { readonly entry: Entry<Action>; readonly resolve: () => void }[] = [];
+  readonly #pending: PendingEntry<Action>[] = [];
   #requestsInFlight = 0;
   /** The number of requests in flight whose first attempt began within `SLOW_REQUEST_MS`. */
   #recentRequests = 0;
@@ -75,7 +84,11 @@ export class RequestBatcher<Action extends BatchAction> {
   /** Queues an entry for sending. Resolves when its status is final, and never rejects. */
   add(entry: Entry<Action>): Promise<void> {
     return new Promise((resolve) => {
-      this.#pending.push({ entry, resolve });
+      // workerd cancels a request's I/O when that request ends, and resumes a promise in the request
+      // that created it. Through this promise, a batch is sent by a request that still waits for it.
+      const assignedBatch = Promise.withResolvers<readonly PendingEntry<Action>[]>();
+      void assignedBatch.promise.then((batch) => this.#sendBatch(batch));
+      this.#pending.push({ entry, resolve, sendBatch: assignedBatch.resolve });
       // Let more entries arrive first. In the benchmark "worker, 10 handlers" (sqs.bench.ts), this
       // cuts the requests to delete 1,000 messages from about 210 to about 100.
       queueMicrotask(() => this.#flush());
@@ -83,7 +96,7 @@ export class RequestBatcher<Action extends BatchAction> {
   }
 
   #flush(): void {
-    const { connection, ordered, maxBytes = Infinity } = this.#options;
+    const { ordered, maxBytes = Infinity } = this.#options;
     const pending = this.#pending;
     while (pending.length > 0 && this.#requestsInFlight < (ordered ? 1 : MAX_CONCURRENT_REQUESTS)) {
       // Count the leading entries that fit in one request. The first is taken even if too large.
@@ -98,22 +111,30 @@ export class RequestBatcher<Action extends BatchAction> {
       const batch = pending.splice(0, batchSize);
       this.#requestsInFlight++;
       this.#recentRequests++;
-      const sending = this.#sendWithRetries(batch.map(({ entry }) => entry));
-      // Wait until the request finishes or becomes slow, whichever happens first.
-      void sleep(connection.context.clock, SLOW_REQUEST_MS, sending).then(
-        async (hasFinished) => {
-          this.#recentRequests--;
-          if (!hasFinished) {
-            // The request is slow, so partial batches no longer wait for it.
-            this.#flush();
-            await sending;
-          }
-          for (const { resolve } of batch) resolve();
-          this.#requestsInFlight--;
-          this.#flush();
-        },
-      );
+      const lastWaiting = batch.findLast(({ entry }) => entry.shouldSend());
+      if (lastWaiting === undefined) void this.#sendBatch(batch);
+      else lastWaiting.sendBatch(batch);
     }
+  }
+
+  /** Sends a batch that `#flush` has counted as a request in flight. Never rejects. */
+  async #sendBatch(batch: readonly PendingEntry<Action>[]): Promise<void> {
+    const sending = this.#sendWithRetries(batch.map(({ entry }) => entry));
+    // Wait until the request finishes or becomes slow, whichever happens first.
+    const hasFinished = await sleep(
+      this.#options.connection.context.clock,
+      SLOW_REQUEST_MS,
+      sending,
+    );
+    this.#recentRequests--;
+    if (!hasFinished) {
+      // The request is slow, so partial batches no longer wait for it.
+      this.#flush();
+      await sending;
+    }
+    for (const { resolve } of batch) resolve();
+    this.#requestsInFlight--;
+    this.#flush();
   }
 
   async #sendWithRetries(entries: Entry<Action>[]): Promise<void> {

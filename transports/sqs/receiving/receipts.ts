@@ -17,6 +17,10 @@ export interface Receipt {
   readonly native: ReceivedMessage;
   /** When the lease ends. Each confirmed visibility change updates it. */
   hiddenUntilMs: number;
+  /** When the message was received, or its latest confirmed visibility change began. */
+  renewedAtMs: number;
+  /** True if the latest request about this message is still in flight, or has failed. */
+  hasUnconfirmedRequest?: boolean;
   /** The latest end of the lease that SQS allows: 12 hours after the receive. */
   readonly maxHiddenUntilMs: number;
   /** The latest visibility change. The next change waits for it, so SQS applies them in order. */
@@ -52,14 +56,17 @@ export class Receipts {
   changeVisibility(receipt: Receipt, seconds: number): Promise<SettleResult> {
     const fields = { ReceiptHandle: receipt.native.ReceiptHandle, VisibilityTimeout: seconds };
     const applyChange = async (): Promise<SettleResult> => {
-      const hiddenUntilMs = this.#clock.elapsed() + seconds * 1_000;
+      const startedAtMs = this.#clock.elapsed();
       const result = await this.#send(
         this.#visibilityChanges,
         fields,
         receipt,
         "change the visibility of",
       );
-      if (result === "settled") receipt.hiddenUntilMs = hiddenUntilMs;
+      if (result === "settled") {
+        receipt.renewedAtMs = startedAtMs;
+        receipt.hiddenUntilMs = startedAtMs + seconds * 1_000;
+      }
       return result;
     };
     // Start after the previous change, whether that succeeds or fails.
@@ -77,7 +84,9 @@ export class Receipts {
   ): Promise<SettleResult> {
     const isLeased = (): boolean => this.#clock.elapsed() < receipt.hiddenUntilMs;
     const entry: Entry<Action> = { fields, shouldSend: isLeased, status: "failed" };
+    receipt.hasUnconfirmedRequest = true;
     await batches.add(entry);
+    receipt.hasUnconfirmedRequest = entry.status !== "confirmed";
     if (entry.status === "confirmed") return "settled";
     // An entry with no error was never sent: either its lease expired or the signal aborted.
     const { error = new Error("the subscription is closed") } = entry;

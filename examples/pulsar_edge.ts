@@ -11,7 +11,7 @@ import { pulsar } from "@bq/pulsar";
 interface Env {
   /** The URL of Pulsar's WebSocket service. */
   readonly PULSAR_URL: string;
-  /** The service's token. It is sent in the URL, because WebSockets cannot set headers here. */
+  /** The service's token. */
   readonly PULSAR_TOKEN?: string;
 }
 

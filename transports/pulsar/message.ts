@@ -47,6 +47,8 @@ export interface PulsarReceived {
   readonly key: string | undefined;
   /** Counts negative acknowledgements and acknowledgement timeouts, but not lost connections. */
   readonly redeliveryCount: number;
+  /** In Unix milliseconds, by the producer's clock. Set only for a message with a delay. */
+  readonly publishedAtMs?: number | undefined;
   /** The opaque value with which the client acknowledges the message. */
   readonly id: unknown;
   /** The decoded message id (partition and position), if the client exposes it. */
@@ -173,8 +175,24 @@ export function isForAnotherSubscription(
   return mark !== undefined && mark.startsWith(`${receiver.topic}/`) && mark !== markOf(receiver);
 }
 
-export function hasDelay({ properties }: PulsarReceived): boolean {
+export function hasDelay({ properties }: Pick<PulsarReceived, "properties">): boolean {
   return Number(getOwnProperty(properties, DELAY_PROPERTY)) > 0;
+}
+
+/** Returns when a delayed message is due, in Unix milliseconds, or undefined if that is unknown. */
+export function dueTimeOf({ properties, publishedAtMs }: PulsarReceived): number | undefined {
+  if (publishedAtMs === undefined) return undefined;
+  const dueAtMs = publishedAtMs + Number(getOwnProperty(properties, DELAY_PROPERTY));
+  return Number.isFinite(dueAtMs) ? dueAtMs : undefined;
+}
+
+/** Returns the subscription that a message is marked for, if the mark begins with `markPrefix`. */
+export function markedSubscriptionOf(
+  { properties }: PulsarOutgoing,
+  markPrefix: string,
+): string | undefined {
+  const mark = getOwnProperty(properties, MARK_PROPERTY);
+  return mark?.startsWith(markPrefix) ? mark.slice(markPrefix.length) : undefined;
 }
 
 /**

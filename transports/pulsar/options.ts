@@ -21,7 +21,7 @@ import {
   text,
 } from "@bq/core/transport";
 import type { PulsarClient } from "./clients/native_types.ts";
-import { serverPlatform } from "./clients/platform.ts";
+import { isWorkerd, serverPlatform } from "./clients/platform.ts";
 import { MAX_RECEIVER_QUEUE } from "./receiving/flow.ts";
 import { Hosts } from "./connecting/hosts.ts";
 import type { PulsarSubscriptionType } from "./policy.ts";
@@ -81,7 +81,7 @@ export interface PulsarOptions {
   readonly credentials?: CredentialsOption;
   /**
    * Where the token goes in the WebSocket handshake. A token in the query appears in access logs.
-   * Only Deno, Bun and Node can send headers.
+   * Only Deno, Bun, Node and workerd can send headers.
    *
    * @default {"header" where the platform can, else "query"}
    */
@@ -132,7 +132,8 @@ export interface PulsarOptions {
    */
   readonly subscriptionType?: PulsarSubscriptionType;
   /**
-   * The start position of a new subscription.
+   * The start position of a new subscription. With `"latest"`, a publisher does not create the
+   * subscription on a topic that has none, so the broker may discard the messages.
    *
    * @default {"earliest"}
    */
@@ -280,7 +281,7 @@ export function resolveOptions(userOptions: PulsarOptions): ResolvedOptions {
   if (serviceUrl !== undefined) checkNativeUrlOptions(options);
   const usesNativeClient = client !== undefined || serviceUrl !== undefined;
   const adminUrl = options.adminUrl && parseOrigin("adminUrl", options.adminUrl, "http", "https");
-  const canSendHeaders = serverPlatform() !== undefined;
+  const canSendHeaders = serverPlatform() !== undefined || isWorkerd();
   if (options.tokenIn === "header" && !canSendHeaders) {
     refuseOption(
       "tokenIn",

@@ -9,7 +9,8 @@
  *
  * In two cases Pulsar confirms a message that nobody will read:
  *
- * - The topic has no subscription and no retention. `Publisher` warns of that.
+ * - The topic has no subscription and no retention. So the first messages stay unsent until
+ *   `SubscriptionChecks` admits their queue.
  * - A partitioned topic was deleted, and the producer's reconnect has recreated its partitions as
  *   _orphans_: separate topics that no consumer reads. The only sign is a confirmation with a new
  *   _ledger_, Pulsar's segment of storage. `TopicPublisher` then checks the partition, and sends
@@ -29,10 +30,8 @@
 import {
   BabelQueueError,
   type BatchLimits,
-  BoundedMap,
   type ConnectionError,
   failedOutcome,
-  firstOf,
   type PendingPublish,
   type PublishOutcome,
   PublishWindow,
@@ -42,7 +41,8 @@ import {
   uncertainOutcome,
   withTimeout,
 } from "@bq/core/transport";
-import { type Admin, noSubscriptionFault } from "./clients/admin_api.ts";
+import type { Admin } from "./clients/admin_api.ts";
+import { SubscriptionChecks } from "./clients/subscription_checks.ts";
 import type { Dial, Encoded, Producer } from "./client.ts";
 import type { Receipt } from "./clients/ids.ts";
 import type { Connection, Connections } from "./connection.ts";
@@ -67,10 +67,6 @@ const CHECKS_PER_KEEP_ALIVE = 2;
 const REFUSAL_POLL_MS = 1_000;
 /** How long a silent admin API can delay a handshake. This must be well below a dial's timeout. */
 const REFUSAL_RECHECK_TIMEOUT_MS = 5_000;
-/** How long `close` waits for pending subscription checks. */
-const CHECKS_WAIT_MS = 500;
-/** Maximum number of queues whose subscription check is remembered. The oldest are evicted. */
-const MAX_CHECKED_QUEUES = 1_000;
 
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
 
@@ -85,22 +81,22 @@ type PendingMessage = PendingPublish<EncodedMessage>;
 
 /** Publishes to any queue, through one `TopicPublisher` for each. */
 export class Publisher {
+  readonly subscriptionChecks: SubscriptionChecks;
   readonly #connections: Connections;
   readonly #topicPublishers: Map<string, TopicPublisher> = new Map();
   readonly #pendingCloses: Set<Promise<void>> = new Set();
   readonly #admin: Admin;
-  /** By queue, the pending or finished check that its topic has a subscription or retention. */
-  readonly #subscriptionChecks: Map<string, Promise<void>> = new BoundedMap(MAX_CHECKED_QUEUES);
-  /** The queues that passed that check. They are checked again if the topic may be recreated. */
-  readonly #verifiedQueues: Map<string, true> = new BoundedMap(MAX_CHECKED_QUEUES);
-  /** Cancels the checks that are still pending at the end of `close`. */
-  readonly #checksAborter: AbortController = new AbortController();
   readonly #window: PublishWindow<EncodedMessage>;
   #nextMessageId = 0;
 
   constructor(connections: Connections, admin: Admin, transportClosed: AbortSignal) {
     this.#connections = connections;
     this.#admin = admin;
+    this.subscriptionChecks = new SubscriptionChecks(
+      admin,
+      connections.options,
+      connections.context,
+    );
     const isOrdered = connections.options.subscriptionType !== "Shared";
     this.#window = new PublishWindow({
       closed: transportClosed,
@@ -118,13 +114,6 @@ export class Publisher {
     });
   }
 
-  /** Suppresses the `noSubscriptionFault` warning when this transport creates the subscription. */
-  skipSubscriptionCheck(queue: string): void {
-    if (!this.#subscriptionChecks.has(queue)) {
-      this.#subscriptionChecks.set(queue, Promise.resolve());
-    }
-  }
-
   /** Publishes in order. If `signal` aborts, sent messages are uncertain and unsent ones fail. */
   publish(
     queue: string,
@@ -137,11 +126,7 @@ export class Publisher {
 
   async close(signal: AbortSignal | undefined): Promise<void> {
     for (const queue of this.#topicPublishers.keys()) this.#closeTopic(queue, signal);
-    // Wait briefly for the checks, so that a program that publishes once and exits is warned too.
-    const { clock } = this.#connections.context;
-    const checksDone = firstOf(Promise.all(this.#subscriptionChecks.values()), signal, () => []);
-    await Promise.all([...this.#pendingCloses, sleep(clock, CHECKS_WAIT_MS, checksDone)]);
-    this.#checksAborter.abort();
+    await Promise.all([...this.#pendingCloses, this.subscriptionChecks.close(signal)]);
   }
 
   /** Gives the message the next id and encodes it. Returns the error if it cannot be encoded. */
@@ -158,31 +143,6 @@ export class Publisher {
     }
   }
 
-  /** Warns, once, if the broker may discard the queue's messages. Publishes do not wait for it. */
-  #checkSubscription(queue: string): void {
-    if (this.#subscriptionChecks.has(queue)) return;
-    const { options, context } = this.#connections;
-    const topic = Topic.of(queue, options);
-    const fault = noSubscriptionFault(topic);
-    const message = `${fault.message}; ${fault.cure}`;
-    const check = this.#admin.discardsMessages(topic, this.#checksAborter.signal).then(
-      (mayDiscard) => {
-        if (mayDiscard) context.emit({ type: "warning", code: "noSubscription", message });
-        else this.#verifiedQueues.set(queue, true);
-      },
-      () => {},
-    );
-    this.#subscriptionChecks.set(queue, check);
-  }
-
-  /** Repeats a check that the queue has passed, because its topic may have been recreated. */
-  #recheckSubscription(queue: string): void {
-    const wasVerified = this.#verifiedQueues.delete(queue);
-    if (!wasVerified) return;
-    const wasRemembered = this.#subscriptionChecks.delete(queue);
-    if (wasRemembered) this.#checkSubscription(queue);
-  }
-
   /** Returns the queue's `TopicPublisher`. Creates a new one if it is missing or stale. */
   #publisherFor(queue: string): TopicPublisher {
     if (this.#topicPublishers.get(queue)?.stale) this.#closeTopic(queue);
@@ -194,8 +154,9 @@ export class Publisher {
       if (evictable && this.#topicPublishers.size >= PRODUCER_SOFT_LIMIT) this.#closeTopic(name);
     }
     const publisher = new TopicPublisher(queue, this.#connections, this.#admin, {
-      onProducerOpen: () => this.#checkSubscription(queue),
-      onNewLedger: () => this.#recheckSubscription(queue),
+      isAdmitted: () => this.subscriptionChecks.isAdmitted(queue),
+      check: () => this.subscriptionChecks.check(queue),
+      onNewLedger: () => this.subscriptionChecks.recheck(queue),
       onStale: () => this.#closeTopic(queue),
     });
     this.#topicPublishers.set(queue, publisher);
@@ -222,10 +183,12 @@ function unansweredOutcome(action: string, cause: unknown, wasSent: boolean): Pu
     : failedOutcome(action, cause);
 }
 
-/** The events that a `TopicPublisher` reports to `Publisher`. */
+/** The calls that a `TopicPublisher` makes to `Publisher`. */
 interface TopicListener {
-  /** A producer is open, so the topic exists. */
-  onProducerOpen(): void;
+  /** Returns false if messages must wait for `check`. */
+  isAdmitted(): boolean;
+  /** Checks that the topic keeps its messages. Returns the reason for refusing them, if any. */
+  check(): Promise<Error | undefined>;
   /**
    * A message was stored as the first entry of a ledger. This is the only sign that the topic may
    * have been deleted and created again.
@@ -254,6 +217,7 @@ class TopicPublisher {
   readonly #unconfirmed: Map<number, PendingMessage> = new Map();
   readonly #closeAborter: AbortController = new AbortController();
   #isDialling = false;
+  #isCheckingSubscription = false;
   /** True from when a refusal is found during a hanging dial, until a dial succeeds. */
   #hasHungOnRefusal = false;
   /** Detects orphans for the open producer. Unused if the queue names a single partition. */
@@ -366,6 +330,11 @@ class TopicPublisher {
       void this.#dial();
       return;
     }
+    // The check comes after the dial, because opening a producer may create the topic.
+    if (!this.#listener.isAdmitted()) {
+      void this.#flushAfterCheck();
+      return;
+    }
     if (this.#unconfirmed.size === 0) this.#silentCheckCount = 0;
     for (const pending of this.#unsent) {
       this.#unsent.delete(pending);
@@ -374,6 +343,17 @@ class TopicPublisher {
       this.#unconfirmed.set(pending.message.id, pending);
       producer.send(pending.message.encoded);
     }
+  }
+
+  async #flushAfterCheck(): Promise<void> {
+    if (this.#isCheckingSubscription) return;
+    this.#isCheckingSubscription = true;
+    const refusal = await this.#listener.check();
+    this.#isCheckingSubscription = false;
+    if (refusal === undefined) return this.#flush();
+    const outcome = failedOutcome(this.#action, refusal);
+    for (const pending of this.#unsent) pending.end(outcome);
+    this.#unsent.clear();
   }
 
   /**
@@ -412,7 +392,6 @@ class TopicPublisher {
   #finishDialling(): void {
     this.dialError = undefined;
     this.#isDialling = false;
-    if (this.#connection.current !== undefined) this.#listener.onProducerOpen();
     for (const { message } of this.#unsent) this.#lastIdSentAtDial = message.id;
     this.#flush();
   }

@@ -6,7 +6,8 @@
  *
  * 1. The _receiver queue_ of the Pulsar client, which is either the native one in this process, or
  *    the one inside the broker's WebSocket service. Its size is fixed while the consumer is open.
- * 2. `#buffer`, where `#onArrival` puts it until a `receive` takes it.
+ * 2. `#buffer`, where `#onArrival` puts it until a `receive` takes it. A delayed message that
+ *    arrives early first waits in `#earlyMessages`.
  * 3. The _book_, which lists the deliveries that the subscriber has yet to _settle_: acknowledge,
  *    requeue, or replace with a retry copy or a dead letter.
  *
@@ -55,6 +56,7 @@ import { SubscriptionKeeper } from "./receiving/subscription_keeper.ts";
 import { connectionError } from "./errors.ts";
 import type { QueueWarnings } from "./receiving/queue_warnings.ts";
 import { ConsumerSize } from "./receiving/consumer_size.ts";
+import { EarlyMessages } from "./receiving/early_messages.ts";
 import { fairPermitLimit, Flow } from "./receiving/flow.ts";
 import { HandOver } from "./receiving/hand_over.ts";
 import {
@@ -124,6 +126,7 @@ export class PulsarSource implements Source<Arrival> {
   readonly #action: string;
   readonly #connection: Connection<Consumer>;
   readonly #buffer: ReceiveBuffer;
+  readonly #earlyMessages: EarlyMessages;
   /** Calculates how many permits to send. */
   readonly #flow: Flow;
   /** Gives the oldest deliveries to whichever concurrent receive resolves first. */
@@ -212,6 +215,10 @@ export class PulsarSource implements Source<Arrival> {
     });
     const { receiverQueueSize } = this.#consumerSize;
     this.#buffer = new ReceiveBuffer(clock, orderKeeper, deliver);
+    this.#earlyMessages = new EarlyMessages(clock, (received) => {
+      this.#buffer.push(received);
+      this.#receives.sendPermits();
+    });
     this.#connection = connections.create(
       this.#action,
       (dial) => adapter.openConsumer({ ...options, receiverQueueSize, topic, name, arrived }, dial),
@@ -220,6 +227,7 @@ export class PulsarSource implements Source<Arrival> {
     this.#receives = new Receives({
       book,
       buffer: this.#buffer,
+      earlyMessages: this.#earlyMessages,
       connection: this.#connection,
       context: connections.context,
       flow: this.#flow,
@@ -307,7 +315,8 @@ export class PulsarSource implements Source<Arrival> {
       if (!isShared(subscriptionType) && hasDelay(received)) {
         warnings.delayIgnored(subscriptionType);
       }
-      this.#buffer.push(received);
+      const mayHold = isShared(subscriptionType) && !this.#book.options.snapshot;
+      if (!mayHold || !this.#earlyMessages.holdIfEarly(received)) this.#buffer.push(received);
       if (this.#book.options.fair) this.#adjustFairPermitLimit(received);
     }
     this.#receives.sendPermits();
@@ -445,6 +454,7 @@ export class PulsarSource implements Source<Arrival> {
       await this.#awaitNotes(nameRemoval, SLOW_LEAVE_TIMEOUT_MS);
     }
     await this.#closeConsumer();
+    this.#earlyMessages.clear();
     this.#buffer.clear();
     if (this.#crashNotes) {
       await this.#awaitNotes(this.#crashNotes.confirmLeave(), CONFIRM_REMOVAL_TIMEOUT_MS);
@@ -532,6 +542,7 @@ export class PulsarSource implements Source<Arrival> {
     this.#duplicateDetector.clear();
     this.#receives.consumerLost();
     this.#lastAckAtMs = -Infinity;
+    this.#earlyMessages.clear();
     this.#buffer.clear();
     this.#book.lose(cause);
     this.#buffer.waiters.clear(connectionError(this.#action, cause));
@@ -568,21 +579,13 @@ export class PulsarSource implements Source<Arrival> {
   ): Promise<SettleResult> {
     const { publisher } = this.#setup;
     const isStillOurs = await this.#book.write(entry, queue, async (signal) => {
-      if (queue === this.#book.queue) {
-        // If the topic was deleted and created again, the copy must wait for its new subscription.
-        const partitionCheck = this.#partitionWatch.check(entry.handle.received);
-        if (partitionCheck !== undefined) await firstOf(partitionCheck, signal);
-        return await publisher.publish(queue, [message], signal);
+      if (queue !== this.#book.queue) {
+        return await this.#subscriptionKeeper.publishDeadLetter(publisher, queue, message, signal);
       }
-      // A dead letter is kept only if its topic has a subscription. Create that first, and check
-      // afterwards that nobody has deleted it.
-      publisher.skipSubscriptionCheck(queue);
-      await firstOf(this.#subscriptionKeeper.ensureSubscription(queue), signal);
-      const outcomes = await publisher.publish(queue, [message], signal);
-      if (outcomes[0]?.status === "confirmed") {
-        await firstOf(this.#subscriptionKeeper.restoreSubscriptionIfDeleted(queue), signal);
-      }
-      return outcomes;
+      // If the topic was deleted and created again, the copy must wait for its new subscription.
+      const partitionCheck = this.#partitionWatch.check(entry.handle.received);
+      if (partitionCheck !== undefined) await firstOf(partitionCheck, signal);
+      return await publisher.publish(queue, [message], signal);
     });
     // If the consumer was lost meanwhile, the broker redelivers the original as well as the copy.
     return isStillOurs ? this.#acknowledgeDelivery(entry.handle.received) : "expired";

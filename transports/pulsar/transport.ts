@@ -36,6 +36,7 @@ import { Connections } from "./connection.ts";
 import { CrashNotes } from "./receiving/crash_notes.ts";
 import { Backlog, cheapSize } from "./clients/backlog.ts";
 import { diagnose } from "./admin/diagnose.ts";
+import { publishRedriven } from "./admin/redrive_targets.ts";
 import { CONFLICT, connectionError, statusOf } from "./errors.ts";
 import { QueueWarnings } from "./receiving/queue_warnings.ts";
 import {
@@ -123,7 +124,7 @@ export function pulsar(
     },
     checkName: (queue) => void Topic.of(queue, resolved),
     open: (context, { signal, closed }) => connect(resolved, context, signal, closed),
-    publish({ publisher, receivedByDelivery }, queue, messages, signal) {
+    publish({ admin, connections, publisher, receivedByDelivery }, queue, messages, signal) {
       const pulsarMessages = messages.map((message) => {
         // A message derived from an export or a delivery inherits the original's properties.
         const original = restoreExportedMessage(message) ??
@@ -132,7 +133,12 @@ export function pulsar(
           ? toDerivedMessage(message, original, markPrefixOf(queue, resolved))
           : toMessage(message);
       });
-      return publisher.publish(queue, pulsarMessages, signal);
+      const isRedrive = messages.some(({ from, native }) =>
+        from === undefined ? native !== undefined : from.queue !== queue
+      );
+      if (!isRedrive) return publisher.publish(queue, pulsarMessages, signal);
+      const setup = { admin, publisher, options: resolved, clock: connections.context.clock };
+      return publishRedriven(setup, queue, pulsarMessages, signal);
     },
     listen,
     admin: createDriverAdmin(resolved),
@@ -290,7 +296,7 @@ async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<Pu
   const notes = transport.crashNotes.get(book.queue) ??
     new CrashNotes(options, topic, context, transport.expiryWarnings);
   transport.crashNotes.set(book.queue, notes);
-  publisher.skipSubscriptionCheck(book.queue);
+  publisher.subscriptionChecks.skip(book.queue);
   // A _snapshot_ subscriber, such as a redrive, receives only as many messages as are ready now.
   const snapshotSize = book.options.snapshot ? await countReady() : Infinity;
   const warnings = new QueueWarnings(book.queue, context, transport.warned);

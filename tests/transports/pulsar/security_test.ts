@@ -205,7 +205,7 @@ it("run() and publish() reject with a fatal error that explains a missing permis
   }));
 });
 
-it("a worker with only 'produce' on the dead-letter queue still dead-letters a message, and warns", async (fixture) => {
+it("a worker with only 'produce' on the dead-letter queue keeps a message until that queue has a subscription", async (fixture) => {
   const place = { ...fixture.place, adminToken: broker().token("admin") };
   const grants = [
     { queue: fixture.queue, actions: ["produce", "consume"] },
@@ -218,9 +218,28 @@ it("a worker with only 'produce' on the dead-letter queue still dead-letters a m
 
   const { bq, seen } = fixture.client({ deadLetter: true }, loginAs("worker"));
   await bq.publishRaw(fixture.queue, bytes("not json"));
-  assert.equal((await bq.consume(ONE_MESSAGE)).deadLettered, 1);
-  const warning = seen.of("warning").find(({ code }) => code === "retention");
-  assert.match(`${warning?.message}`, /does not have permission to subscribe to '.*\.dlq'/);
+  const running = bq.run();
+  await eventually(() => seen.of("writeFailed").length > 0);
+  assert.deepEqual(seen.of("deadLettered"), []);
+
+  // The message runs again after 30 s.
+  await callAdminApi(place, "PUT", `${topicPath(fixture.dead)}/subscription/babelqueue`);
+  await eventually(() => seen.of("deadLettered").length === 1, { timeoutMs: 90_000 });
+  await bq.stop();
+  await running;
+});
+
+it("a publisher with only 'produce' is refused until the topic has a subscription", async (fixture) => {
+  const place = { ...fixture.place, adminToken: broker().token("admin") };
+  const topic = topicPath(fixture.queue);
+  await callAdminApi(place, "PUT", topic);
+  await callAdminApi(place, "POST", `${topic}/permissions/writer`, ["produce"]);
+  const { bq } = fixture.client({}, loginAs("writer"));
+  await assert.rejects(bq.publish(SAMPLE_URN, {}), /has no subscription.*may not create one/);
+  assert.equal((await bq.health()).ok, true);
+
+  await callAdminApi(place, "PUT", `${topic}/subscription/billing`);
+  await bq.publish(SAMPLE_URN, {});
 });
 
 it("publish() needs 'produce', and size(), peek() and consume() need 'consume'", async (fixture) => {

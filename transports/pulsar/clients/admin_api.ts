@@ -295,7 +295,7 @@ export class Admin {
     return await this.#getTopicJson<number>(topic, "maxMessageSize", signal) || Infinity;
   }
 
-  /** True if the topic exists but has no subscription or retention policy to keep its messages. */
+  /** True if the topic exists but has no subscription, replication or retention policy. */
   async discardsMessages(topic: Topic, signal: AbortSignal): Promise<boolean> {
     const partitions = await this.getStats(
       topic,
@@ -303,9 +303,12 @@ export class Admin {
       signal,
     );
     if (partitions.length === 0) return false;
-    if (partitions.some(({ subscriptions = {} }) => Object.keys(subscriptions).length > 0)) {
-      return false;
-    }
+    // A Pulsar reader's temporary subscription keeps nothing.
+    const hasDestination = partitions.some(({ subscriptions = {}, replication = {} }) =>
+      Object.values(subscriptions).some(({ isDurable }) => isDurable !== false) ||
+      Object.keys(replication).length > 0
+    );
+    if (hasDestination) return false;
     type Retention = { retentionTimeInMinutes: number; retentionSizeInMB: number };
     const retention = await this.#tryPolicy<Retention>(topic, "retention", signal);
     return !retention?.retentionTimeInMinutes && !retention?.retentionSizeInMB;

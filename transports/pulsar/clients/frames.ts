@@ -6,7 +6,7 @@
 
 import { fromBase64, toBase64Text } from "@bq/core/transport";
 import type { BatchMember } from "./ids.ts";
-import type { Properties, PulsarOutgoing, PulsarReceived } from "../message.ts";
+import { hasDelay, type Properties, type PulsarOutgoing, type PulsarReceived } from "../message.ts";
 
 /** A parsed frame from the broker. */
 export type Frame = Readonly<Record<string, unknown>>;
@@ -40,12 +40,14 @@ export function encodeFrame(message: PulsarOutgoing, id: number, maxBytes: numbe
 
 /** Decodes the message in a frame. `batch` gives its position, if it was published in a batch. */
 export function decodeMessage(frame: Frame, batch?: BatchMember): PulsarReceived {
-  const { messageId, payload, properties, key, redeliveryCount } = frame;
+  const { messageId, payload, key, redeliveryCount, publishTime } = frame;
+  const properties = (frame["properties"] ?? {}) as Properties;
   return {
     id: messageId,
     batch,
     payload: decodeBase64Field(payload ?? ""),
-    properties: (properties ?? {}) as Properties,
+    properties,
+    ...(hasDelay({ properties }) && { publishedAtMs: Date.parse(String(publishTime)) }),
     key: typeof key === "string" ? key : undefined,
     redeliveryCount: typeof redeliveryCount === "number" ? redeliveryCount : 0,
   };

@@ -19,7 +19,7 @@ import {
 } from "../client.ts";
 import { FORBIDDEN, StatusError, TopicRefusal, UNAUTHORIZED } from "../errors.ts";
 import { readId, type Receipt } from "./ids.ts";
-import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
+import { hasDelay, type PulsarOutgoing, type PulsarReceived } from "../message.ts";
 import type { Topic } from "../connecting/topics.ts";
 import { type OutageSetup, OutageWatch } from "./native_outages.ts";
 import type {
@@ -244,12 +244,14 @@ function estimateStoredBytes(
 function toReceived(message: PulsarClientMessage): PulsarReceived {
   const idBytes = message.getMessageId?.().serialize();
   const decodedId = idBytes && readId(idBytes);
+  const properties = message.getProperties();
   return {
     id: message,
     stored: decodedId,
     batch: decodedId?.batch,
     payload: new Uint8Array(message.getData()),
-    properties: message.getProperties(),
+    properties,
+    ...(hasDelay({ properties }) && { publishedAtMs: message.getPublishTimestamp?.() }),
     key: message.getPartitionKey() || undefined,
     redeliveryCount: message.getRedeliveryCount(),
   };

@@ -69,6 +69,8 @@ export interface PulsarClientMessage {
   getPartitionKey(): string;
   /** Returns the broker's count of redeliveries. */
   getRedeliveryCount(): number;
+  /** Returns the publish time, in Unix milliseconds. Without it, a delay can end a second early. */
+  getPublishTimestamp?(): number;
   /** Returns the message id, which includes the message's position in a batch. */
   getMessageId?(): { serialize(): Uint8Array };
 }

@@ -35,6 +35,11 @@ export function serverPlatform(): string | undefined {
   return /^(Deno|Bun|Node)\b/.exec(navigator?.userAgent ?? "")?.[1];
 }
 
+/** Returns true on workerd, where `fetch` can open a WebSocket with headers. */
+export function isWorkerd(): boolean {
+  return serverPlatform() === undefined && "WebSocketPair" in globalThis;
+}
+
 /** Creates a WebSocket. Only Deno, Bun and Node use `options`. */
 export function createSocket(url: string, options: SocketOptions): PlatformSocket {
   const platform = serverPlatform();

@@ -11,7 +11,7 @@ import { StatusError } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
 import type { Frame } from "./frames.ts";
 import { getToken, requestOptions } from "./http.ts";
-import { createSocket, type PlatformSocket } from "./platform.ts";
+import { createSocket, isWorkerd, type PlatformSocket } from "./platform.ts";
 
 const NORMAL_CLOSURE = 1_000;
 /** Finds the HTTP status in the text of an error event on Deno, Bun and workerd. */
@@ -70,6 +70,10 @@ export class Socket implements Endpoint {
     if (isTokenInQuery && token !== undefined) query.set("token", token);
     const url = `${origin}/ws/v2/${setup.path}?${query}`;
     const headerToken = isTokenInQuery ? undefined : token;
+    if (isWorkerd() && !isTokenInQuery) {
+      const init = requestOptions(options, headerToken, { upgrade: "websocket" });
+      return await Socket.#connectWithFetch(url, init, setup);
+    }
     const socket = new Socket(createSocket(url, requestOptions(options, headerToken)), setup);
     try {
       await firstOf(socket.#opened.promise, setup.signal);
@@ -85,6 +89,29 @@ export class Socket implements Endpoint {
       await response?.body?.cancel();
       throw response && response.status >= 400 ? handshakeError(response.status) : error;
     }
+    return socket;
+  }
+
+  /** workerd's `WebSocket` constructor takes no headers, but its `fetch` returns an open socket. */
+  static async #connectWithFetch(
+    url: string,
+    init: RequestInit,
+    setup: SocketSetup,
+  ): Promise<Socket> {
+    // Aborting the request also closes its socket, so `setup.signal` may cancel only the handshake.
+    const handshake = firstOf([setup.signal]);
+    const response: Response & { webSocket?: WebSocket & { accept(): void } } = await fetch(
+      url.replace(/^ws/, "http"),
+      { ...init, redirect: "manual", signal: handshake.signal },
+    ).finally(handshake.end);
+    const { webSocket, status } = response;
+    if (!webSocket) {
+      await response.body?.cancel();
+      throw handshakeError(status);
+    }
+    const socket = new Socket({ socket: webSocket, terminate: () => {} }, setup);
+    socket.#state = "open";
+    webSocket.accept();
     return socket;
   }
 

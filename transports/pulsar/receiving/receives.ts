@@ -15,6 +15,7 @@ import type { Consumer } from "../client.ts";
 import type { Connection, Connections } from "../connection.ts";
 import { connectionError } from "../errors.ts";
 import type { Arrival, PulsarReceived } from "../message.ts";
+import type { EarlyMessages } from "./early_messages.ts";
 import type { Flow } from "./flow.ts";
 import type { ReceiveBuffer } from "./receive_buffer.ts";
 
@@ -29,6 +30,7 @@ const MAX_OVERTIME_MS = 10_000;
 interface ReceivesSetup {
   readonly book: Book<Arrival>;
   readonly buffer: ReceiveBuffer;
+  readonly earlyMessages: EarlyMessages;
   readonly connection: Connection<Consumer>;
   readonly context: Connections["context"];
   readonly flow: Flow;
@@ -190,6 +192,7 @@ export class Receives {
   sendPermits(): void {
     const consumer = this.#connection.current;
     if (consumer === undefined || this.#book.stopped.aborted) return;
+    if (this.#setup.earlyMessages.isFull) return;
     const missingPermits = this.#setup.flow.permitsToSend(
       this.#buffer,
       consumer.permits,

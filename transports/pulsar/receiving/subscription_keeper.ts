@@ -5,10 +5,12 @@
  * @module
  */
 
-import { firstOf, sleep } from "@bq/core/transport";
+import { firstOf, type PublishOutcome, sleep } from "@bq/core/transport";
 import type { Admin } from "../clients/admin_api.ts";
 import type { Connections } from "../connection.ts";
 import { CONFLICT, FORBIDDEN, isUnsupported, statusOf } from "../errors.ts";
+import type { PulsarOutgoing } from "../message.ts";
+import type { Publisher } from "../publisher.ts";
 import { Topic } from "../connecting/topics.ts";
 
 /** How long a dead letter waits for the admin API to list the topic's subscriptions. */
@@ -54,11 +56,32 @@ export class SubscriptionKeeper {
   }
 
   /**
+   * Publishes a dead letter, which is kept only if its topic has a subscription. So this creates
+   * the subscription first, and checks afterwards that nobody has deleted it. If the role may not
+   * subscribe, the publisher refuses the dead letter unless the topic has a subscription already.
+   */
+  async publishDeadLetter(
+    publisher: Publisher,
+    queue: string,
+    message: PulsarOutgoing,
+    signal: AbortSignal | undefined,
+  ): Promise<readonly PublishOutcome[]> {
+    await firstOf(this.ensureSubscription(queue), signal);
+    if (this.#forbiddenQueues.has(queue)) publisher.subscriptionChecks.makeStrict(queue);
+    else publisher.subscriptionChecks.skip(queue);
+    const outcomes = await publisher.publish(queue, [message], signal);
+    if (outcomes[0]?.status === "confirmed") {
+      await firstOf(this.#restoreSubscriptionIfDeleted(queue), signal);
+    }
+    return outcomes;
+  }
+
+  /**
    * Called after a dead letter is confirmed, to make sure that a subscription retains it. If the
    * topic was deleted, the broker recreates it without a subscription and notifies no producer.
    * Checks run one at a time per queue, and all calls that wait for the next check share it.
    */
-  restoreSubscriptionIfDeleted(queue: string): Promise<void> {
+  #restoreSubscriptionIfDeleted(queue: string): Promise<void> {
     const previousCheck = this.#latestCheckByQueue.get(queue);
     if (previousCheck?.hasBegun === false) return previousCheck.done;
     const beginCheck = (): Promise<void> => {
@@ -109,7 +132,7 @@ export class SubscriptionKeeper {
   /** Creates the subscription by opening a consumer and closing it again. */
   async #createSubscription(queue: string): Promise<void> {
     const connections = this.#connections;
-    const { adapter, options, context } = connections;
+    const { adapter, options } = connections;
     const setup = {
       ...options,
       topic: Topic.of(queue, options),
@@ -129,11 +152,6 @@ export class SubscriptionKeeper {
       if (statusOf(error) === CONFLICT) return;
       if (statusOf(error) !== FORBIDDEN) throw error;
       this.#forbiddenQueues.add(queue);
-      const message =
-        `this client's role does not have permission to subscribe to '${queue}', so the worker ` +
-        "cannot make sure that the topic has a subscription. If the topic has neither a " +
-        "subscription nor a retention policy, the broker will drop the dead letters sent to it";
-      context.emit({ type: "warning", code: "retention", message });
     } finally {
       await connection.close(this.#subscriptionEnded);
     }

@@ -103,7 +103,7 @@ it("a publish to a topic without a subscription warns once", async (fixture) => 
     return count();
   };
   assert.equal(await countWarnings({ awaitsWarning: true }), 1);
-  await fixture.createSubscription();
+  // The first client has created the subscription.
   assert.equal(await countWarnings({ awaitsWarning: false }), 0);
 });
 

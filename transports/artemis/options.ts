@@ -94,6 +94,9 @@ export interface ArtemisOptions {
    * Qpid releases due messages once per `housekeepingCheckPeriod` (30 s). With Qpid, true always
    * causes the warning `noScheduler`.
    *
+   * If the broker does not advertise delays, as Qpid does not, a delayed publish is refused unless
+   * you set this option explicitly.
+   *
    * @default {true}
    */
   readonly scheduler?: boolean;
@@ -109,6 +112,8 @@ export interface ResolvedOptions {
   readonly overriddenLogin: Login;
   readonly client: AmqpConnection | undefined;
   readonly scheduler: boolean;
+  /** True if the user has set `scheduler`. */
+  readonly isSchedulerExplicit: boolean;
 }
 
 const DEFAULT_PORT = 5672;
@@ -202,6 +207,7 @@ export function resolveOptions(userOptions: ArtemisOptions): ResolvedOptions {
   return {
     client,
     scheduler,
+    isSchedulerExplicit: options.scheduler !== undefined,
     backupHosts: others,
     overriddenLogin: options.credentials !== undefined && (username || password) ? urlLogin : {},
     target: {

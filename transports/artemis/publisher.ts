@@ -30,6 +30,7 @@ import {
   uncertainOutcome,
 } from "@bq/core/transport";
 import { ARTEMIS_PRODUCT } from "./connecting/management.ts";
+import type { FirstPublishes } from "./connecting/first_publishes.ts";
 import type { Topics } from "./connecting/topics.ts";
 import type { AmqpContext, AmqpDelivery, AmqpOutgoing, AmqpSender, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
@@ -81,12 +82,20 @@ export class Publisher {
   readonly #clock: Clock;
   /** Checks that a link would not change the routing of a topic, which is a multicast address. */
   readonly #topics: Topics;
+  readonly #firstPublishes: FirstPublishes;
   /** Undefined until a message needs a link, and again once that link is closed or lost. */
   #attachment: Attachment | undefined;
   #isCheckingAddress = false;
   #lastUsedAtMs = 0;
 
-  constructor(address: string, connection: BrokerConnection, clock: Clock, topics: Topics) {
+  constructor(
+    address: string,
+    connection: BrokerConnection,
+    clock: Clock,
+    topics: Topics,
+    firstPublishes: FirstPublishes,
+  ) {
+    this.#firstPublishes = firstPublishes;
     this.#topics = topics;
     this.#clock = clock;
     this.#address = address;
@@ -146,6 +155,10 @@ export class Publisher {
       return;
     }
     if (this.#isCheckingAddress) return;
+    if (this.#firstPublishes.needsCheck(this.#address)) {
+      void this.#sendAfterFirstCheck();
+      return;
+    }
     // A link could add anycast (point-to-point) routing to a topic, and so break its subscribers.
     // If the address may be a topic, query the broker before attaching.
     if (this.#attachment === undefined && this.#topics.needsCheck(this.#address)) {
@@ -187,6 +200,14 @@ export class Publisher {
     }
     // Given a message format (0 is the standard one), rhea treats the bytes as already encoded.
     return link.send(bytes, undefined, 0);
+  }
+
+  async #sendAfterFirstCheck(): Promise<void> {
+    this.#isCheckingAddress = true;
+    const refusal = await this.#firstPublishes.check(this.#address);
+    this.#isCheckingAddress = false;
+    if (refusal === undefined) this.#sendWaiting();
+    else this.#failWaiting(refusal);
   }
 
   async #attachAfterCheck(): Promise<void> {
@@ -286,7 +307,7 @@ export class Publisher {
     for (const entry of entries) entry.end(uncertainOutcome(this.#operation, cause));
   }
 
-  #failWaiting(error: ConnectionError): void {
+  #failWaiting(error: Error): void {
     for (const entry of this.#waiting) entry.end(toFailedOutcome(this.#operation, error));
     this.#waiting.clear();
   }

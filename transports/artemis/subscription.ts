@@ -43,6 +43,7 @@ import {
 import { assertAddress } from "./connecting/addresses.ts";
 import type { AmqpOutgoing } from "./client.ts";
 import { type BrokerConnection, SESSION_BUFFER_SIZE } from "./connection.ts";
+import type { FirstPublishes } from "./connecting/first_publishes.ts";
 import type { Topics } from "./connecting/topics.ts";
 import type { CopyTargets } from "./receiving/copy_targets.ts";
 import type { DeliveryLimits } from "./receiving/delivery_limits.ts";
@@ -96,6 +97,9 @@ export interface SourceSetup {
   readonly topics: Topics;
   /** Publishes copies and dead letters. */
   readonly publishWindow: PublishWindow<AmqpOutgoing>;
+  readonly firstPublishes: FirstPublishes;
+  /** True if the broker does not offer delays, and the option `scheduler` does not vouch for it. */
+  readonly refusesDelays: boolean;
 }
 
 /** Receives and settles one queue's messages. After a link is lost, the next receive reopens it. */

@@ -50,6 +50,7 @@ import { type Arrival, CountCorrector } from "./receiving/receiver.ts";
 import { ArtemisSource, type SourceSetup } from "./subscription.ts";
 import { encodeProperties } from "./wire/timer_properties.ts";
 import { toolSupport } from "./admin/tool_support.ts";
+import { FirstPublishes } from "./connecting/first_publishes.ts";
 import { Topics } from "./connecting/topics.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 import type { Received } from "./wire/decode.ts";
@@ -107,7 +108,7 @@ export function artemis(
   more?: Omit<ArtemisOptions, "url">,
 ): ArtemisTransport {
   const resolvedOptions = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more, {})));
-  const { scheduler } = resolvedOptions;
+  const { scheduler, isSchedulerExplicit } = resolvedOptions;
   // `refusals` and `dialler` are kept across attempts to open, so that a refused login becomes
   // fatal if it persists, and so that the next attempt tries the next host.
   let refusals: Refusals | undefined;
@@ -136,7 +137,9 @@ export function artemis(
       refusals ??= new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
       dialler ??= createDialler(resolvedOptions, context);
       const connection = await connect(resolvedOptions, context, dialler, refusals, signal);
-      openState = createOpenState(connection, context, nativeMessages, closed);
+      const refusesDelays = !isSchedulerExplicit &&
+        schedulerFaults(connection, scheduler).length > 0;
+      openState = createOpenState(connection, context, nativeMessages, refusesDelays, closed);
       return openState;
     },
     publish,
@@ -254,10 +257,12 @@ function createOpenState(
   connection: BrokerConnection,
   context: TransportContext,
   nativeMessages: OpenState["nativeMessages"],
+  refusesDelays: boolean,
   closed: AbortSignal,
 ): OpenState {
   const publishers = new Map<string, Publisher>();
   const topics = new Topics(connection, context.clock);
+  const firstPublishes = new FirstPublishes(connection, context.clock);
   const deliveryLimits = new DeliveryLimits(connection, context);
   const copyTargets = new CopyTargets(connection, context, deliveryLimits);
   const publishWindow = new PublishWindow<AmqpOutgoing>({
@@ -269,7 +274,10 @@ function createOpenState(
     send(queue, batch, batchEnded) {
       if (!publishers.has(queue)) {
         evictIdlePublisher(publishers);
-        publishers.set(queue, new Publisher(queue, connection, context.clock, topics));
+        publishers.set(
+          queue,
+          new Publisher(queue, connection, context.clock, topics, firstPublishes),
+        );
       }
       return publishers.get(queue)!.send(batch, batchEnded);
     },
@@ -282,6 +290,8 @@ function createOpenState(
     publishWindow,
     publishers,
     topics,
+    firstPublishes,
+    refusesDelays,
     nativeMessages,
     countCorrector: new CountCorrector(),
     suspectDetector: new SuspectDetector(),

@@ -82,15 +82,16 @@ export async function readQueueSettings(
     queues.find((row) => queueName === undefined && row["routingType"] === "ANYCAST");
 }
 
-/** Lists the queues whose `field` equals `value`. `queue` is used only in error messages. */
+/** Lists the queues whose `field` matches `value`. `queue` is used only in error messages. */
 export async function queuesWhere(
   broker: BrokerConnection,
   clock: Clock,
   queue: string,
   field: "address" | "name",
   value: string,
+  operation: "EQUALS" | "CONTAINS" = "EQUALS",
 ): Promise<QueueSettings[]> {
-  const filter = JSON.stringify({ field, operation: "EQUALS", value });
+  const filter = JSON.stringify({ field, operation, value });
   const query = {
     resource: "broker",
     operation: "listQueues",

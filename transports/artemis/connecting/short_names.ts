@@ -38,7 +38,8 @@ export async function resolveShortName(
   return { fullName: `${settings["address"]}::${queue}`, settings, divertedTo };
 }
 
-async function readDivertTargets(
+/** Returns the addresses to which diverts forward the messages for `address`. */
+export async function readDivertTargets(
   connection: BrokerConnection,
   clock: Clock,
   address: string,

@@ -42,7 +42,7 @@ interface AddressInfo {
 export class Topics {
   readonly #connection: BrokerConnection;
   readonly #clock: Clock;
-  /** The plain addresses to check. Checking all of them would add a query to ordinary publishes. */
+  /** The plain addresses to check before every link. For the others, see `first_publishes.ts`. */
   readonly #watchedAddresses: Set<string> = new Set();
   /** The latest approval by `checkMove`. `move` is the source and target, joined by `\n`. */
   #lastApproval: { readonly move: string; readonly untilMs: number } | undefined;

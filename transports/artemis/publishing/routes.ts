@@ -9,7 +9,7 @@
  * @module
  */
 
-import { firstOf, type Outgoing, type PublishOutcome } from "@bq/core/transport";
+import { BabelQueueError, firstOf, type Outgoing, type PublishOutcome } from "@bq/core/transport";
 import { toMessage } from "../message.ts";
 import { toUnconfirmedOutcome } from "../publisher.ts";
 import { checkPutBack } from "../receiving/filters.ts";
@@ -23,11 +23,12 @@ type Route =
 
 /** Publishes all messages by the same route, and returns an outcome for each. */
 export function publish(
-  { publishWindow, context, connection, topics, copyTargets, nativeMessages }: SourceSetup,
+  setup: SourceSetup,
   queue: string,
   messages: readonly Outgoing[],
   signal: AbortSignal | undefined,
 ): Promise<readonly PublishOutcome[]> {
+  const { publishWindow, context, connection, topics, copyTargets, nativeMessages } = setup;
   const nowMs = context.clock.now();
   // A republished message inherits properties from its original. They come from a timer, from
   // an export file (`native`), or from the delivery in `from`.
@@ -46,8 +47,14 @@ export function publish(
 
   const route = chooseRoute(queue, messages);
   switch (route.kind) {
-    case "plain":
-      return send(queue);
+    case "plain": {
+      setup.firstPublishes.announce(queue);
+      if (!setup.refusesDelays) return send(queue);
+      const messagesOrErrors = messages.map(({ delayMs = 0 }, index) =>
+        delayMs > 0 ? noSchedulerError(queue) : amqpMessages[index]!
+      );
+      return publishWindow.publish(queue, messagesOrErrors, signal);
+    }
     case "timer":
     case "putBack":
       // These must reach exactly this queue, so the target may be `address::queue`.
@@ -66,6 +73,16 @@ export function publish(
         error === undefined ? send(queue) : failAll(error)
       );
   }
+}
+
+function noSchedulerError(queue: string): Error {
+  return new BabelQueueError(
+    "unsupported",
+    `Cannot publish to '${queue}' with a delay: the broker does not advertise support for delayed ` +
+      "messages, so it may deliver the message immediately. If it does hold them, as Qpid does " +
+      "with holdOnPublishEnabled, set the option 'scheduler: true'. Otherwise set " +
+      "'scheduler: false', and use a companion",
+  );
 }
 
 function chooseRoute(queue: string, messages: readonly Outgoing[]): Route {

@@ -134,9 +134,29 @@ for (const other of OTHER_BROKERS) {
     },
   );
 
+  brokerTest(
+    "by default, a delayed publish is refused only if the broker does not announce delays",
+    async (fixture) => {
+      const { bq } = fixture.client();
+      const delayed = bq.publish(SAMPLE_URN, { n: 1 }, { delayMs: 86_400_000 });
+      if (other.offersDelays) await delayed;
+      else {await assert.rejects(
+          delayed,
+          /does not advertise support for delayed.*'scheduler: true'/,
+        );}
+
+      await bq.publish(SAMPLE_URN, { n: 2 });
+      const handled: unknown[] = [];
+      bq.handle(SAMPLE_URN, ({ n }) => void handled.push(n));
+      await bq.consume({ maxMessages: 1, waitMs: 20_000 });
+      assert.deepEqual(handled, [2]);
+    },
+  );
+
   brokerTest("a delayed publish and a delayed retry both wait for their delay", async (fixture) => {
     const queue = other.freshDelayQueue();
-    const { bq } = fixture.client({ queue, retry: { baseMs: 600 } });
+    const transport = artemis({ url: fixture.url, scheduler: true });
+    const { bq } = fixture.client({ queue, retry: { baseMs: 600 } }, transport);
     const timesMs: number[] = [];
     const attempts: number[] = [];
     bq.handle(SAMPLE_URN, (_, { attempt }) => {

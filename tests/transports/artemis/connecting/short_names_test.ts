@@ -178,18 +178,35 @@ brokerTest(
   },
 );
 
-brokerTest(
-  "a publish to a short name is discarded, or rejected if autoCreateAddresses is off",
-  async (fixture) => {
-    const { bq } = fixture.client();
-    const fullName = await createQueueOnOtherAddress(fixture, fixture.queue);
-    await bq.publish(SAMPLE_URN, {});
-    assert.equal((await bq.size(fullName)).ready, 0);
+brokerTest("a publish to a short name is refused with the full name", async (fixture) => {
+  const { bq } = fixture.client();
+  const fullName = await createQueueOnOtherAddress(fixture, fixture.queue);
+  await assert.rejects(bq.publish(SAMPLE_URN, {}), advisesFullName(fullName));
 
-    const queue = `strict.${fixture.queue}`;
-    await createQueueOnOtherAddress(fixture, queue);
-    const settings = JSON.stringify({ autoCreateAddresses: false });
-    await fixture.peer.manage("broker", "addAddressSettings", queue, settings);
-    await assert.rejects(bq.publish(SAMPLE_URN, {}, { queue }), /does not exist/);
+  await bq.publish(SAMPLE_URN, {}, { queue: fullName });
+  assert.equal((await bq.size(fullName)).ready, 1);
+});
+
+brokerTest(
+  "a publish to a short name arrives if the queue's address is a matching wildcard",
+  async (fixture) => {
+    const { peer, queue: name } = fixture;
+    const settings = { name, address: `${name}.#`, "routing-type": "ANYCAST" };
+    await peer.manage("broker", "createQueue", JSON.stringify(settings));
+    await fixture.client().bq.publish(SAMPLE_URN, {});
+    assert.equal(await peer.manage(`queue.${name}`, "countMessages"), "[1]");
+  },
+);
+
+brokerTest(
+  "a first publish to a multicast address is refused with a subscriber's full name",
+  async (fixture) => {
+    const { peer, queue: address } = fixture;
+    const settings = { name: `billing.${address}`, address, "routing-type": "MULTICAST" };
+    await peer.manage("broker", "createQueue", JSON.stringify(settings));
+    await assert.rejects(
+      fixture.client().bq.publish(SAMPLE_URN, {}),
+      ({ message }: Error) => message.includes(`'${address}::billing.${address}'`),
+    );
   },
 );

@@ -1,0 +1,122 @@
+/**
+ * Checks a _plain_ name (one without `::`) before a program first publishes to it, because Artemis
+ * confirms two kinds of publishes that nobody receives:
+ *
+ * - It discards a message to a _short name_ (see `short_names.ts`).
+ * - It puts a message to a multicast address in a new queue, which no subscriber reads.
+ *
+ * A name is allowed if a divert or a queue on a wildcard address takes its messages, and also if
+ * the management API cannot tell. A name that has its queue costs one query.
+ *
+ * @module
+ */
+
+import { BoundedMap, type Clock, sleep } from "@bq/core/transport";
+import type { BrokerConnection } from "../connection.ts";
+import { ARTEMIS_PRODUCT } from "./management.ts";
+import { type QueueSettings, queuesWhere } from "./settings.ts";
+import { readDivertTargets, resolveShortName, shortNameProblem } from "./short_names.ts";
+
+/** How long messages wait for a check. A slower check continues in the background. */
+const MAX_WAIT_MS = 2_000;
+/** Maximum number of names whose check is remembered. The oldest are evicted. */
+const MAX_NAMES = 10_000;
+
+/** `due`: a publish awaits the check. An error is a late refusal, which the next publish gets. */
+type NameState = "due" | "allowed" | Error;
+
+/** The checks of one transport. */
+export class FirstPublishes {
+  readonly #connection: BrokerConnection;
+  readonly #clock: Clock;
+  readonly #states: Map<string, NameState> = new BoundedMap(MAX_NAMES);
+  /** True once the management API refuses access. Checks then stop, as it logs each refusal. */
+  #isAccessDenied = false;
+
+  constructor(connection: BrokerConnection, clock: Clock) {
+    this.#connection = connection;
+    this.#clock = clock;
+  }
+
+  /** Announces a new message. Retries are not announced, so they cause no check. */
+  announce(name: string): void {
+    if (!this.#states.has(name) && !name.includes("::")) this.#states.set(name, "due");
+  }
+
+  /** Returns true if messages must wait for `check` before they are sent to this name. */
+  needsCheck(name: string): boolean {
+    const state = this.#states.get(name) ?? "allowed";
+    return state !== "allowed" && !this.#isAccessDenied &&
+      this.#connection.product === ARTEMIS_PRODUCT;
+  }
+
+  /** Returns the reason for refusing the waiting messages, if there is one. Never rejects. */
+  async check(name: string): Promise<Error | undefined> {
+    const state = this.#states.get(name);
+    const verdict = state instanceof Error ? Promise.resolve(state) : this.#findRefusal(name);
+    const isInTime = await sleep(this.#clock, MAX_WAIT_MS, verdict);
+    const refusal = isInTime ? await verdict : undefined;
+    if (refusal !== undefined) {
+      // Forget a refusal, so that the name works as soon as the broker's setup is fixed.
+      this.#states.delete(name);
+      return refusal;
+    }
+    // After a lost connection, the check is repeated on the next one.
+    if (this.#connection.up) this.#states.set(name, "allowed");
+    void verdict.then((lateRefusal) => lateRefusal && this.#states.set(name, lateRefusal));
+    return undefined;
+  }
+
+  async #findRefusal(name: string): Promise<Error | undefined> {
+    try {
+      const problem = await this.#findProblem(name);
+      if (problem === undefined || await this.#matchesWildcardQueue(name)) return undefined;
+      return new Error(problem);
+    } catch (error) {
+      if (Object(error).code === "unsupported") this.#isAccessDenied = true;
+      return undefined;
+    }
+  }
+
+  async #findProblem(name: string): Promise<string | undefined> {
+    const queues = await queuesWhere(this.#connection, this.#clock, name, "address", name);
+    if (queues.some(isAnycast)) return undefined;
+    if (queues.length > 0) {
+      const divertTargets = await readDivertTargets(this.#connection, this.#clock, name);
+      if (divertTargets.length > 0) return undefined;
+      const example = queues.find(({ temporary }) => String(temporary) !== "true") ?? queues[0]!;
+      return "it is a multicast address, but this client sends to it as anycast, so no subscriber " +
+        "would receive the message; send to one of its queues instead, as in " +
+        `'${name}::${example["name"]}'`;
+    }
+    const target = await resolveShortName(this.#connection, this.#clock, name);
+    if (target === undefined || target.divertedTo.length > 0) return undefined;
+    return `${shortNameProblem(name, target)}; use the queue's full name, '${target.fullName}'`;
+  }
+
+  async #matchesWildcardQueue(name: string): Promise<boolean> {
+    const listings = await Promise.all(
+      ["#", "*"].map((wildcard) =>
+        queuesWhere(this.#connection, this.#clock, name, "address", wildcard, "CONTAINS")
+      ),
+    );
+    return listings.flat().filter(isAnycast).some(({ address }) =>
+      matchesWords(String(address).split("."), name.split("."))
+    );
+  }
+}
+
+function isAnycast({ routingType }: QueueSettings): boolean {
+  return routingType === "ANYCAST";
+}
+
+/** Matches a wildcard address, in which `*` stands for one word and `#` for any number of words. */
+function matchesWords(pattern: readonly string[], words: readonly string[]): boolean {
+  const [first, ...rest] = pattern;
+  if (first === undefined) return words.length === 0;
+  if (first === "#") {
+    return matchesWords(rest, words) || (words.length > 0 && matchesWords(pattern, words.slice(1)));
+  }
+  if (words.length === 0 || (first !== "*" && first !== words[0])) return false;
+  return matchesWords(rest, words.slice(1));
+}

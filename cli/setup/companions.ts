@@ -45,8 +45,11 @@ interface MysqlModule {
 export async function openCompanion(rawUrl: string, cwd: string): Promise<OpenCompanion> {
   const url = cleanUrl("companion", rawUrl);
   if (/^redis[\w+-]*:\/\//i.test(url)) {
-    const redisPackage = await importTransport(url) as { redisCompanion(url: string): Companion };
-    return { companion: redisPackage.redisCompanion(url) };
+    const { redisCompanion } = await importTransport(url) as {
+      redisCompanion(url: string, options: { allowEviction: boolean }): Companion;
+    };
+    // An operator must be able to inspect and empty a server that evicts keys.
+    return { companion: redisCompanion(url, { allowEviction: true }) };
   }
   const { executor, close } = await openDatabase(url, cwd);
   const { sqlCompanion } = await import("@bq/core/companion");

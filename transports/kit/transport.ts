@@ -99,7 +99,6 @@ export type PromiseException =
   | "rabbitmqNewQueue"
   | "rabbitmqCrashLoop"
   | "rabbitmqQuorumOrder"
-  | "rabbitmqStream"
   | "sqsStandardOrder"
   | "sqsFifoReceives"
   | "serviceBusDeliveries"
@@ -143,8 +142,6 @@ export type TransportWarningCode =
    * messages that a tool put back did not reappear on their queue.
    */
   | "deliveryLimit"
-  /** Redis: the server may evict queues. */
-  | "eviction"
   /** Redis: messages are stored in the other layout, or under a key with another prefix. */
   | "foreignPrefix"
   /**

@@ -146,8 +146,15 @@ export function replyText(reply: RedisReply | undefined): string {
 
 /** A client that the transport created, as opposed to one that the user passed in. */
 export interface OwnClient extends RedisClient {
-  /** Like `call`, but waits until the write is on as many replicas as `minReplicas` requires. */
+  /** Like `call`, but also waits for replicas, by default or as `minReplicas` requires. */
   store(args: readonly RedisArgument[], key: string, source?: string): Promise<RedisReply>;
+  /** Absent if `minReplicas` is set, and on a cluster, where each node has its own. */
+  readonly defaultWait?: {
+    /** Takes the text of `INFO replication`. */
+    observe(info: string): void;
+    /** Returns the error to report for a failed command. */
+    explain(error: Error): Error;
+  } | undefined;
 }
 
 /** Receives the failovers and outages that the main connection's client detects. */

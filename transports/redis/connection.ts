@@ -165,6 +165,11 @@ export class BrokerConnection {
     return this.#interruptions;
   }
 
+  /** True if the server is known to refuse the command `INFO`. */
+  get isInfoRefused(): boolean {
+    return this.#roleCheck.isInfoRefused;
+  }
+
   /** True if `dial` can open a second connection for blocking commands. */
   get canBlock(): boolean {
     const { user } = this.#source;
@@ -244,7 +249,7 @@ export class BrokerConnection {
    * @param key Selects the node in a cluster.
    * @param script For an `EVALSHA`: the script to send with `EVAL` if the server has not cached it.
    *   Contract: R9.
-   * @param awaitsReplicas If true, resolves only once `minReplicas` replicas have the write.
+   * @param awaitsReplicas If true, an own client also waits for the replicas.
    * @throws {UnsentError} if the server did not receive the command.
    */
   call(
@@ -308,7 +313,8 @@ export class BrokerConnection {
     const serverWillClose = this.#source.user === undefined && isTooLarge(error);
     const mustReconnect = isLoginExpired || serverWillClose || errorKindOf(error) === "redial";
     if (mustReconnect && client === this.#supervisor.current) void this.#drainAndReconnect(error);
-    return isLoginExpired ? this.unavailableError() : error;
+    if (isLoginExpired) return this.unavailableError();
+    return (client as OwnClient).defaultWait?.explain(error) ?? error;
   }
 
   get keyPrefix(): string {
@@ -351,7 +357,7 @@ export class BrokerConnection {
     return "script" in command ? this.run(command) : this.call(command.command, command.key);
   }
 
-  /** Sends a write that must not be lost, and resolves once `minReplicas` replicas have it. */
+  /** Sends a write that must not be lost, and waits for the replicas where possible. */
   store(command: Command): Promise<RedisReply> {
     const [args, key, script] = "script" in command
       ? [toEvalshaCommand(command), command.keys[0], command.script]

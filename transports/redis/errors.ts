@@ -219,6 +219,11 @@ export function isKeyRefused(error: unknown): boolean {
   return /^NOPERM .*\bkeys?\b/.test(messageOf(error));
 }
 
+/** Returns true if the server forbids a command or does not know it, so a retry is pointless. */
+export function isCommandRefused(error: unknown): boolean {
+  return errorKindOf(error) === "fatal" && !isLoginRefused(error);
+}
+
 export function isLoginRefused(error: unknown): boolean {
   return LOGIN_REFUSED.test(messageOf(error));
 }

@@ -71,7 +71,7 @@ export interface RedisClientOptions {
   readonly sentinelPassword?: string | undefined;
   /** TLS options for the Sentinels. */
   readonly sentinelTLS?: TlsOptions | undefined;
-  /** If true, `tls` also applies to the master that the Sentinels report. */
+  /** Not needed: `tls` always applies to the master. With `tls`, false is refused. */
   readonly enableTLSForSentinelMode?: boolean | undefined;
   /**
    * Follows the failovers that the Sentinels announce. The transport turns it on by default,
@@ -134,10 +134,14 @@ export interface RedisOptions {
    */
   readonly credentialsRefreshMs?: number | null;
   /**
-   * Number of replicas that must have a message before its publish is confirmed. With 0, only the
-   * master confirms, so if it crashes, messages that were not yet replicated are lost. While too
-   * few replicas are available, a publish waits until it times out. This option requires the `WAIT`
+   * Number of replicas that must have a message before its publish is confirmed. While too few
+   * replicas are available, a publish waits until it times out. A value above 0 requires the `WAIT`
    * command, and cannot be combined with `client`.
+   *
+   * Without this option, a publish waits up to 250 ms for one replica if the server has a healthy
+   * one, and is then confirmed either way. That protects against a crash of the master, but not
+   * against a replica that is cut off or lags. Of the clients that you can pass, only Bun's waits.
+   * With 0, only the master confirms, so a crash loses the messages that were not yet replicated.
    *
    * A publish throws `PublishUncertainError` if the master has the message, but the replicas do not
    * reply within 5 seconds. If the value is below the number of replicas that can be promoted,
@@ -145,9 +149,17 @@ export interface RedisOptions {
    * Acknowledgements never wait for replicas. A planned `CLUSTER FAILOVER` loses nothing, even
    * without this option.
    *
-   * @default {0}
+   * @default {undefined}
    */
   readonly minReplicas?: number;
+  /**
+   * Accepts a server that has a `maxmemory` and an `allkeys-*` eviction policy. When its memory is
+   * full, such a server silently deletes whole queues, delayed messages and jobs. Without this
+   * option, the first connection to it throws `invalid_option`.
+   *
+   * @default {false}
+   */
+  readonly allowEviction?: boolean;
   /**
    * How queues are stored in Redis. `legacy` uses two lists, and is the default of the Go, Python
    * and Node SDKs. `zset` is Laravel's layout, which supports delays and counts every delivery. All
@@ -221,12 +233,14 @@ export interface ResolvedOptions {
   readonly server: ServerOptions;
   readonly client: RedisClientLike | undefined;
   readonly cluster: readonly ServerOptions[] | undefined;
-  /** Query parameters in the URLs that are accepted but have no effect. */
-  readonly unusedKeys: readonly string[];
+  /** The query parameters in the URLs that have no effect. */
+  readonly unusedQuery: Readonly<Record<string, string>>;
   readonly clientOptions: RedisClientOptions;
   readonly credentials: CredentialsOption | undefined;
   readonly credentialsRefreshMs: number | null;
-  readonly minReplicas: number;
+  /** If undefined, writes use the default wait (`clients/default_wait.ts`). */
+  readonly minReplicas: number | undefined;
+  readonly allowEviction: boolean;
   readonly layout: "legacy" | "zset";
   readonly prefix: string;
   /** The lease duration in whole seconds; null if leases never expire. */
@@ -259,6 +273,9 @@ const OPTION_CHECKS: Record<keyof RedisOptions, OptionCheck> = {
     if (!Number.isSafeInteger(value) || (value as number) < 0) {
       refuseOption(name, value, "an integer of at least 0");
     }
+  },
+  allowEviction: (name, value) => {
+    if (typeof value !== "boolean") refuseOption(name, value, "true or false");
   },
   layout: oneOf("legacy", "zset"),
   prefix: namePart,
@@ -326,11 +343,12 @@ export function resolveOptions(userOptions: RedisOptions): ResolvedOptions {
     server,
     client: merged.client,
     cluster: nodes?.map((node) => node.server),
-    unusedKeys: [...new Set((nodes ?? [parsedUrl]).flatMap(({ unusedKeys: unused }) => unused))],
+    unusedQuery: Object.assign({}, ...(nodes ?? [parsedUrl]).map((url) => url.unusedQuery)),
     clientOptions: merged.clientOptions ?? {},
     credentials: merged.credentials,
     credentialsRefreshMs,
-    minReplicas: merged.minReplicas ?? 0,
+    minReplicas: merged.minReplicas,
+    allowEviction: merged.allowEviction ?? false,
     layout,
     prefix: merged.prefix ?? "queues:",
     retryAfter: retryAfterMs === null ? null : Math.ceil(retryAfterMs / 1_000),

@@ -29,6 +29,7 @@ import { countMessages, requeueUnexpiring, ServerChecks, snapshotSize } from "./
 import { assertOneSlot } from "./clients/slots.ts";
 import { Browser } from "./admin/browser.ts";
 import { adaptClient, isClient, type RedisClientLike } from "./clients/adapt.ts";
+import { BunClients } from "./clients/bun_redis.ts";
 import { connect } from "./connecting/connect.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { diagnose } from "./admin/diagnose.ts";
@@ -44,6 +45,7 @@ import { ownCompanion } from "./companion/companion.ts";
 import { companionSupport } from "./policy.ts";
 import { refuseUrlParts } from "./connecting/url_parts.ts";
 import { createPublisher } from "./publisher.ts";
+import { refuseBinaryWithHeaders } from "./publishing/binary_headers.ts";
 import type { Lease } from "./receiving/settler.ts";
 import { RedisSource } from "./subscription.ts";
 import { toolSupport } from "./admin/tool_support.ts";
@@ -90,7 +92,8 @@ export interface RedisTransport extends Transport {
  * Creates a transport for Redis or Valkey.
  *
  * In addition to the parameters listed for `RedisOptions.url`, the URL's query accepts `layout`,
- * `processing_suffix`, `min_replicas`, and `cluster=1` if the host is a node of a cluster.
+ * `processing_suffix`, `min_replicas`, `allow_eviction`, and `cluster=1` if the host is a node of a
+ * cluster.
  *
  * An idle worker uses one extra, blocking connection per queue. Network errors are always retried.
  * During an outage or a failover, a publish waits until it times out, and an acknowledgement waits
@@ -151,6 +154,8 @@ export function redis(
     ? `layout 'zset' and prefix '${config.prefix}'`
     : "layout 'legacy'";
   const isCluster = config.cluster !== undefined || userClient?.cluster === true;
+  const missesDefaultWait = config.minReplicas === undefined && userClient !== undefined &&
+    !(userClient instanceof BunClients);
   const layoutOf = memoizePerQueue((name) => {
     assertQueueName(name);
     const queueLayout = layout.queue(name);
@@ -166,6 +171,10 @@ export function redis(
     checkName: layoutOf, // Throws if the name is invalid.
     forCompanion: {
       ...companionSupport(config),
+      checkName(queue, message) {
+        layoutOf(queue);
+        if (message !== undefined && layout === legacy) refuseBinaryWithHeaders(queue, message);
+      },
       ownCompanion: () => Promise.resolve(config).then(ownCompanion),
     },
     async open(context, signals) {
@@ -187,14 +196,19 @@ export function redis(
         ),
       };
     },
-    publish: ({ publish }, queue, messages, signal) => publish(queue, messages, signal),
+    publish({ publish }, queue, messages, signal) {
+      for (const message of messages) {
+        // A due timer was checked when it was stored.
+        if (layout === legacy && !message.timer) refuseBinaryWithHeaders(queue, message);
+      }
+      return publish(queue, messages, signal);
+    },
     // The `book` has the subscription's queue and options, and tracks its unsettled deliveries.
     async listen({ connection, context, checks }, book) {
       const { queue, options: { snapshot } } = book;
       const queueLayout = layoutOf(queue);
       // A snapshot is a tool's one-off read of the queue. Only workers run the startup checks.
-      if (!snapshot) void checks.checkEviction(queueLayout);
-      if (!snapshot && config.minReplicas === 0) void checks.checkReplicas(queueLayout);
+      if (!snapshot && missesDefaultWait) void checks.checkReplicas(queueLayout);
       if (!snapshot && !sharesReadyList) {
         void checks.checkLayout(queue, otherLayout.queue(queue), otherLayoutDescription);
       }
@@ -288,7 +302,8 @@ function memoizePerQueue<T>(create: (queue: string) => T): (queue: string) => T 
 }
 
 /**
- * Creates a transport for the `bq` command. It accepts the same URLs as {@linkcode redis}.
+ * Creates a transport for the `bq` command. It accepts the same URLs as {@linkcode redis}. It sets
+ * `allowEviction`, so that an operator can still inspect and empty a server that evicts keys.
  *
  * @param url A `redis://` or `rediss://` URL. Its query may set some of the options.
  * @returns The transport, not yet connected.
@@ -306,5 +321,5 @@ function memoizePerQueue<T>(create: (queue: string) => T): (queue: string) => T 
  * ```
  */
 export function transportFromUrl(url: string): RedisTransport {
-  return redis(optionsOfUrl(url, {}).url);
+  return redis(optionsOfUrl(url, {}).url, { allowEviction: true });
 }

@@ -10,7 +10,7 @@
  * @portable long
  */
 
-import { BabelQueue, type BabelQueueEvent, type BabelQueueOptions, memory } from "@bq/core";
+import { BabelQueue, type BabelQueueOptions, memory } from "@bq/core";
 import { companionAdmin } from "@bq/core/companion";
 import type { Transport } from "@bq/core/transport";
 import { redis, redisCompanion } from "@bq/redis";
@@ -327,26 +327,6 @@ redisTest(
     assert.deepEqual(timers.map(({ id }) => id), ["a", "b", "c"]);
     await store.remove(timers, NEVER_ABORTED);
     assert.deepEqual(await store.queues(NEVER_ABORTED), []);
-  },
-);
-
-redisTest(
-  "the client warns if the server's maxmemory-policy may evict timers",
-  async (server, toClose) => {
-    const setEvictionPolicy = (name: string): Promise<string> =>
-      server.text("CONFIG", "SET", "maxmemory-policy", name);
-    const events: BabelQueueEvent[] = [];
-    const companion = redisCompanion(broker().url);
-    const bq = new BabelQueue(memory(), { companion, onEvent: (event) => void events.push(event) });
-    toClose.push(bq, { close: () => setEvictionPolicy("noeviction") });
-    await setEvictionPolicy("allkeys-lru");
-    await bq.publish(URN, {}, DUE_IN_A_DAY);
-    await eventually(() =>
-      events.some((event) =>
-        event.type === "warning" && event.code === "eviction" &&
-        /companion.*timers/.test(event.message)
-      )
-    );
   },
 );
 

@@ -323,12 +323,12 @@ test("a disconnect and a reconnect are each emitted once, and health() shows the
     assert.equal(bq.health().connected, false);
     emit({ type: "connected" });
     assert.equal(bq.health().connected, true);
-    emit({ type: "warning", code: "eviction", message: "keys may go" });
+    emit({ type: "warning", code: "foreignPrefix", message: "keys may go" });
     assert.deepEqual(seen.events, [
       { level: "info", type: "connected" },
       { level: "warn", type: "disconnected", error },
       { level: "info", type: "connected" },
-      { level: "warn", type: "warning", code: "eviction", message: "keys may go" },
+      { level: "warn", type: "warning", code: "foreignPrefix", message: "keys may go" },
     ]);
   });
 });

@@ -17,6 +17,8 @@ import { redis, type RedisOptions } from "@bq/redis";
 import { absentRedis } from "../../fixtures/brokers/mod.ts";
 import {
   type ReplicatedRedis,
+  type RunningRedisCluster,
+  type RunningSentinels,
   startRedisCluster,
   startSentinels,
 } from "../../fixtures/brokers/redis_nodes.ts";
@@ -148,7 +150,9 @@ async function freezeMaster(servers: ReplicatedRedis): Promise<void> {
 
 async function setUp(
   kind: string,
-): Promise<{ servers: ReplicatedRedis; options: RedisOptions; hashTag: string }> {
+): Promise<
+  { servers: RunningRedisCluster | RunningSentinels; options: RedisOptions; hashTag: string }
+> {
   if (kind === "Sentinel") {
     const servers = await startSentinels();
     return { servers, options: sentinelOptions(servers), hashTag: "" };
@@ -165,7 +169,7 @@ for (const kind of ["Sentinel", "cluster"]) {
     ] as const
   ) {
     const guarantee = minReplicas === 0
-      ? "by default, failovers lose only what the replica did not have"
+      ? "with minReplicas 0, failovers lose only what the replica did not have"
       : "with minReplicas, failovers lose nothing";
     test(`${kind}: ${guarantee}`, async () => {
       const { servers, options, hashTag } = await setUp(kind);
@@ -206,4 +210,51 @@ for (const kind of ["Sentinel", "cluster"]) {
       });
     }, { ignore, timeoutMs: 400_000 });
   }
+}
+
+/** Replaces the launcher's quick failure detection with the settings that Redis ships with. */
+async function useStockTimings(servers: RunningRedisCluster | RunningSentinels): Promise<void> {
+  if ("sentinels" in servers) {
+    const settings = ["down-after-milliseconds", 30_000, "failover-timeout", 180_000];
+    for (const sentinel of servers.sentinels) {
+      await sentinel.ask(["SENTINEL", "SET", servers.name, ...settings]);
+    }
+    return;
+  }
+  for (const node of servers.nodes) {
+    await node.ask(
+      ["CONFIG", "SET", "cluster-node-timeout", 15_000],
+      ["CONFIG", "SET", "cluster-replica-validity-factor", 10],
+      ["CONFIG", "SET", "cluster-require-full-coverage", "yes"],
+    );
+  }
+}
+
+for (const kind of ["Sentinel", "cluster"]) {
+  test(
+    `${kind}: with stock timings and no option, a crash of the master loses nothing`,
+    async () => {
+      const { servers, options, hashTag } = await setUp(kind);
+      const fixture = new QueueFixture(hashTag + freshQueue());
+      fixture.onClose(servers.stop);
+      await fixture.run(async () => {
+        await useStockTimings(servers);
+        const { master, replica } = await servers.settled();
+        const ledger = new Ledger(fixture, options);
+        await ledger.start();
+        await ledger.waitForProgress();
+        await master.server.kill();
+        await eventually(() => replica.isMaster(), LONG_WAIT);
+        await ledger.waitForProgress();
+
+        assert.deepEqual(await ledger.drainAndFindLost(), []);
+        // The outage can outlast a publish's timeout, but must not end a worker.
+        assert.deepEqual(
+          ledger.failures.filter((text) => !/Cannot (publish|reach)/.test(text)),
+          [],
+        );
+      });
+    },
+    { ignore, timeoutMs: 400_000 },
+  );
 }

@@ -32,7 +32,6 @@ export function sentinelOptions(
       name,
       password: NODE_PASSWORD,
       tls: { ca },
-      enableTLSForSentinelMode: true,
       sentinelPassword: SENTINEL_PASSWORD,
       sentinelTLS: { ca },
       ...overrides,

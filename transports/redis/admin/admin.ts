@@ -21,7 +21,6 @@ import type { BrokerConnection } from "../connection.ts";
 import type { InFlightValues, QueueLayout } from "../layouts/layout.ts";
 import { holdsMessages } from "./listing.ts";
 import { SIZE } from "../lua/scripts.ts";
-import { evictionFaults } from "../connecting/server_checks.ts";
 
 /** Counts a queue's ready, delayed and in-flight messages atomically. */
 export async function countMessages(
@@ -87,25 +86,16 @@ export class ServerChecks {
     this.#context = context;
   }
 
-  /** Warns if the eviction policy may delete any key. Does nothing if the ACL forbids `INFO`. */
-  async checkEviction({ keys }: QueueLayout): Promise<void> {
-    if (!this.#startOnce("eviction")) return;
-    const info = await this.#tryCommand(["INFO", "memory"], keys[0]);
-    for (const { message, cure } of evictionFaults(info ?? "")) {
-      this.#warn("eviction", `${message}: ${cure}`);
-    }
-  }
-
-  /** Warns if the server has replicas. Call it only if publishes do not wait for them. */
+  /** Warns if the server has replicas. Call it only if the client cannot wait for them. */
   async checkReplicas({ keys }: QueueLayout): Promise<void> {
     if (!this.#startOnce("replicas")) return;
     const info = await this.#tryCommand(["INFO", "replication"], keys[0]);
     if (!/^connected_slaves:[1-9]/m.test(info ?? "")) return;
     this.#warn(
       "promiseLimited",
-      "the server confirms a publish before its replicas have the message, so a failover " +
-        "can lose confirmed messages. To wait for the replicas, set 'minReplicas' for " +
-        "publishers and workers",
+      "the client you passed cannot wait for the server's replicas, so a failover can lose " +
+        "confirmed messages. Replace 'client' with 'url', 'cluster' or 'clientOptions', or set " +
+        "'minReplicas' to 0 to accept this risk",
       "redisFailover",
     );
   }

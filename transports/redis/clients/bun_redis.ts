@@ -22,6 +22,7 @@ import type {
   RedisReply,
 } from "../client.ts";
 import { isServerReply, UnsentError } from "../errors.ts";
+import { DefaultWait, type DefaultWaitSetup } from "./default_wait.ts";
 
 declare const Bun: { SHA1: { hash(text: string, encoding: "hex"): string } };
 
@@ -56,29 +57,36 @@ export interface BunRedisLike {
 export class BunClients implements OwnClientFactory {
   declare readonly cluster?: never;
   readonly #userClient: BunRedisLike;
+  readonly #defaultWaitSetup: DefaultWaitSetup | undefined;
 
-  constructor(userClient: BunRedisLike) {
+  constructor(userClient: BunRedisLike, defaultWaitSetup?: DefaultWaitSetup) {
     this.#userClient = userClient;
+    this.#defaultWaitSetup = defaultWaitSetup;
+  }
+
+  /** Returns a factory whose clients wait for a replica after a write that must not be lost. */
+  withDefaultWait(setup: DefaultWaitSetup): BunClients {
+    return new BunClients(this.#userClient, setup);
   }
 
   async make(): Promise<OwnClient> {
-    return new BunClient(await this.#userClient.duplicate());
+    return new BunClient(await this.#userClient.duplicate(), this.#defaultWaitSetup);
   }
 
   async close(): Promise<void> {}
 }
 
 class BunClient implements OwnClient {
+  readonly defaultWait: DefaultWait | undefined;
   readonly #client: BunRedisLike;
   #listener: ConnectionListener | undefined;
   /** `bufferedAmount` when `bytesRead` was last read, plus the size of the commands sent since. */
   #maxExpectedBuffered = 0;
   #bytesRead = 0;
-  /** A plain `call`: waiting for replicas (`minReplicas`) is not offered with a user's client. */
-  readonly store: OwnClient["store"] = this.call;
 
-  constructor(client: BunRedisLike) {
+  constructor(client: BunRedisLike, defaultWaitSetup: DefaultWaitSetup | undefined) {
     this.#client = client;
+    this.defaultWait = defaultWaitSetup && new DefaultWait(this, defaultWaitSetup);
   }
 
   /** Bun has no byte counter, so buffer growth that sent commands do not explain counts as read. */
@@ -117,6 +125,11 @@ class BunClient implements OwnClient {
       this.#listener?.(false, error);
       throw cause;
     }
+  }
+
+  store(args: readonly RedisArgument[], key: string, source?: string): Promise<RedisReply> {
+    const write = (): Promise<RedisReply> => this.call(args, key, source);
+    return this.defaultWait?.writeAndConfirm(write) ?? write();
   }
 
   onConnection(listener: ConnectionListener): () => void {

@@ -116,7 +116,7 @@ export class ClusterClient implements OwnClient {
     return await node.call(args);
   }
 
-  /** Follows redirects. With `waitsForReplicas`, waits until `minReplicas` have the write. */
+  /** Follows redirects. With `waitsForReplicas`, also waits for the node's replicas. */
   async #sendToSlotOwner(
     args: readonly RedisArgument[],
     key: string,
@@ -139,12 +139,13 @@ export class ClusterClient implements OwnClient {
       };
       try {
         return await (waitsForReplicas ? node.writeReplicated(send) : send());
-      } catch (error) {
+      } catch (cause) {
+        const error = node.defaultWait?.explain(asError(cause)) ?? cause;
         const answer = isServerReply(error) ? messageOf(error) : "";
         const [, redirect, host, port] = REDIRECT.exec(answer) ?? [];
         if (!node.connected || answer.startsWith("CLUSTERDOWN")) this.#recordOutage(slot, error);
-        // An `UnsentError` here means that the check for replicas before the write failed. Like
-        // `MOVED`, that suggests that the master may have been replaced.
+        // An `UnsentError` here means that the node was demoted, or that the check for replicas
+        // before the write failed. Like `MOVED`, that suggests that the master has been replaced.
         else if (redirect === "MOVED" || error instanceof UnsentError) {
           this.#loadSlotsInBackground();
         }

@@ -20,6 +20,7 @@ import type { ClientWatcher, OwnClient, OwnClientFactory } from "../client.ts";
 import { createMemoryReleasingCall } from "../internals.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { ClusterClient, type ClusterSetup } from "./cluster.ts";
+import { DefaultWaitSetup } from "./default_wait.ts";
 import { BLOCKING_CONNECTION_OPTIONS, type ServerOptions } from "./ioredis.ts";
 import { renewLogins } from "./renewal.ts";
 import { Sentinels } from "./sentinels.ts";
@@ -81,6 +82,9 @@ export function serverOptions(
     ...clientOptions,
     ...server,
     ...omitUndefined({ tls: clientOptions.tls }),
+    // By default, ioredis ignores `tls` for a master that it finds through Sentinels.
+    enableTLSForSentinelMode: server["enableTLSForSentinelMode"] ??
+      clientOptions.enableTLSForSentinelMode ?? true,
   } as never;
 }
 
@@ -98,6 +102,7 @@ class Clients implements OwnClientFactory {
   /** Every connection that has not closed yet, including those to Sentinels and cluster nodes. */
   readonly #connections: Set<ServerClient> = new Set();
   readonly #knownNodes: ClusterSetup["known"] = { members: [] };
+  readonly #defaultWaitSetup: DefaultWaitSetup;
   readonly #options: RedisOptions;
   readonly #sentinels: Sentinels | undefined;
 
@@ -105,6 +110,7 @@ class Clients implements OwnClientFactory {
     this.#ioredis = ioredis;
     this.#setup = setup;
     this.#context = context;
+    this.#defaultWaitSetup = new DefaultWaitSetup(context);
     this.#options = serverOptions(setup);
     this.#sentinels = this.#createSentinels(this.#options);
     const { credentials, credentialsRefreshMs: intervalMs } = setup;
@@ -130,8 +136,7 @@ class Clients implements OwnClientFactory {
       watcher.onDemotion(cause);
     });
     const { host, port } = await this.#sentinels.master(signal, leaveMaster);
-    const tls = options.enableTLSForSentinelMode ? options.tls : undefined;
-    master = await this.#logIn({ ...options, sentinels: undefined, host, port, tls }, signal);
+    master = await this.#logIn({ ...options, sentinels: undefined, host, port }, signal);
     return master;
   }
 
@@ -192,12 +197,6 @@ class Clients implements OwnClientFactory {
   #createSentinels(options: RedisOptions): Sentinels | undefined {
     const { sentinels, name, natMap } = options;
     if (!sentinels?.length || !name || options.role === "slave") return undefined;
-    if (options.tls && !options.enableTLSForSentinelMode) {
-      const message =
-        "the connection to the master does not use TLS, although TLS is configured. With " +
-        "Sentinels, you must also set 'clientOptions.enableTLSForSentinelMode'";
-      this.#context.emit({ type: "warning", code: "setting", message });
-    }
     const sharedOptions = omitUndefined({
       ...DEFAULT_OPTIONS,
       username: options.sentinelUsername,
@@ -246,12 +245,14 @@ class Clients implements OwnClientFactory {
     // Without a listener, ioredis prints every error.
     redis.on("error", () => {});
     const call = createMemoryReleasingCall(redis as never, Command as never);
-    const { minReplicas } = this.#setup;
+    const { minReplicas, cluster } = this.#setup;
     const server = new ServerClient({
       redis,
       call,
       clock: this.#context.clock,
       minReplicas,
+      defaultWaitSetup: this.#defaultWaitSetup,
+      isClusterNode: cluster !== undefined,
       login,
     });
     this.#connections.add(server);

@@ -1,13 +1,20 @@
 /**
  * Checks that a server is the master, on each dial and then periodically. A failover can demote a
- * master but leave it connected, which an idle worker would not notice.
+ * master but leave it connected, which an idle worker would not notice. The same reply tells the
+ * default wait (`default_wait.ts`) whether the master has a replica.
  *
  * @module
  */
 
 import { ConnectionError, type TransportContext } from "@bq/core/transport";
-import { type RedisArgument, type RedisClient, type RedisReply, replyText } from "../client.ts";
-import { errorKindOf, isLoginRefused } from "../errors.ts";
+import {
+  type OwnClient,
+  type RedisArgument,
+  type RedisClient,
+  type RedisReply,
+  replyText,
+} from "../client.ts";
+import { isCommandRefused } from "../errors.ts";
 
 const ROLE_CHECK_INTERVAL_MS = 2_500;
 
@@ -39,6 +46,10 @@ export class RoleCheck {
     this.#connection = connection;
   }
 
+  get isInfoRefused(): boolean {
+    return this.#isInfoRefused;
+  }
+
   /** Checks until the transport or the user's client closes. Does nothing if already running. */
   async runPeriodically(): Promise<void> {
     if (this.#isRunning) return;
@@ -48,8 +59,7 @@ export class RoleCheck {
       await this.#clock.sleep(ROLE_CHECK_INTERVAL_MS, this.#closed);
       const client = connection.usableClient();
       if (client === undefined) continue;
-      const cluster = client.cluster === true;
-      await this.assertMaster({ cluster, call: (args) => connection.call(args) })
+      await this.assertMaster(client, connection)
         .catch((error) => connection.onFailure(error));
     }
     this.#isRunning = false;
@@ -59,22 +69,26 @@ export class RoleCheck {
    * Probes the server, and checks its role unless it is a cluster or refuses `INFO`. In those cases
    * the probe is an `ECHO`, whose reply is ignored.
    *
+   * @param sender Sends the commands to `client`.
    * @throws {ConnectionError} if the server is a read-only replica.
    */
-  async assertMaster(client: RedisClient): Promise<void> {
+  async assertMaster(
+    client: RedisClient,
+    sender: Pick<RedisClient, "call"> = client,
+  ): Promise<void> {
     if (client.cluster === true || this.#isInfoRefused) {
-      await client.call(["ECHO", "role"]);
+      await sender.call(["ECHO", "role"]);
       return;
     }
     let info: string;
     try {
-      info = replyText(await client.call(["INFO", "replication"]));
+      info = replyText(await sender.call(["INFO", "replication"]));
     } catch (error) {
-      const isCommandRefused = errorKindOf(error) === "fatal" && !isLoginRefused(error);
-      if (!isCommandRefused) throw error;
+      if (!isCommandRefused(error)) throw error;
       this.#isInfoRefused = true;
-      return await this.assertMaster(client);
+      return await this.assertMaster(client, sender);
     }
+    (client as OwnClient).defaultWait?.observe(info);
     const isReadOnlyReplica = /^role:slave/m.test(info) && !/^slave_read_only:0/m.test(info);
     if (isReadOnlyReplica) {
       throw new ConnectionError("the server is a replica, which is read-only");

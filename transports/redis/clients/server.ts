@@ -10,6 +10,7 @@ import type { Redis } from "ioredis";
 import type { OwnClient, RedisArgument, RedisReply } from "../client.ts";
 import { isServerReply } from "../errors.ts";
 import { type Call, hideCommand } from "../internals.ts";
+import { DefaultWait, type DefaultWaitSetup } from "./default_wait.ts";
 import { ReplyWatchdog } from "./reply_watchdog.ts";
 import { Ioredis } from "./ioredis.ts";
 import { ReplicaWait } from "./replica_wait.ts";
@@ -34,15 +35,19 @@ export interface ServerSetup {
   /** Sends commands in place of the client's `callBuffer`. */
   readonly call: Call | undefined;
   readonly clock: Clock;
-  readonly minReplicas: number;
+  /** If undefined, writes use the default wait. */
+  readonly minReplicas: number | undefined;
+  readonly defaultWaitSetup: DefaultWaitSetup;
+  readonly isClusterNode: boolean;
   /** The login that the `credentials` option supplied for this connection, if any. */
   readonly login: Credentials | undefined;
 }
 
 /** Never reconnects and never resends, so each command runs at most once. */
 export class ServerClient extends Ioredis implements OwnClient {
+  readonly defaultWait: DefaultWait | undefined;
   readonly #redis: Redis;
-  /** Undefined if `minReplicas` is 0. */
+  /** Set if `minReplicas` is above 0. */
   readonly #replicaWait: ReplicaWait | undefined;
   readonly #clock: Clock;
   #login: Credentials | undefined;
@@ -50,16 +55,20 @@ export class ServerClient extends Ioredis implements OwnClient {
   #lastReply: Promise<RedisReply> | undefined;
   /** Set while an `AUTH` waits for earlier replies. It holds the commands to send after `AUTH`. */
   #deferredSends: (() => void)[] | undefined;
-  /** Waits for one replica during a failover. Set by `expectFailover` if `minReplicas` is 0. */
+  /** Waits for one replica during a failover. Set by `expectFailover`, unless `#replicaWait` is. */
   #failoverWait: ReplicaWait | undefined;
   #watchdog: ReplyWatchdog | undefined;
 
-  constructor({ redis, call, clock, minReplicas, login }: ServerSetup) {
+  constructor(setup: ServerSetup) {
+    const { redis, call, clock, minReplicas, login } = setup;
     super(redis as never, call);
     this.#redis = redis;
     this.#clock = clock;
     this.#login = login;
-    this.#replicaWait = minReplicas > 0 ? new ReplicaWait(this, minReplicas, clock) : undefined;
+    this.#replicaWait = minReplicas ? new ReplicaWait(this, minReplicas, clock) : undefined;
+    this.defaultWait = minReplicas === undefined
+      ? new DefaultWait(this, setup.defaultWaitSetup, setup.isClusterNode)
+      : undefined;
   }
 
   /**
@@ -107,7 +116,7 @@ export class ServerClient extends Ioredis implements OwnClient {
 
   /**
    * Marks this master as about to be replaced. The failover may erase writes that are in flight, so
-   * from now on `store` waits for a replica even if `minReplicas` is 0.
+   * from now on `store` requires a replica even without `minReplicas`.
    */
   expectFailover(): void {
     if (this.#replicaWait === undefined) {
@@ -115,9 +124,9 @@ export class ServerClient extends Ioredis implements OwnClient {
     }
   }
 
-  /** Runs a write on this connection, and resolves once `minReplicas` replicas have it. */
+  /** Runs a write on this connection, and waits for replicas as `minReplicas` specifies. */
   writeReplicated(write: () => Promise<RedisReply>): Promise<RedisReply> {
-    return this.#replicaWait === undefined ? write() : this.#replicaWait.writeAndConfirm(write);
+    return (this.#replicaWait ?? this.defaultWait)?.writeAndConfirm(write) ?? write();
   }
 
   /**

@@ -28,6 +28,7 @@ export interface RedisCompanionOptions extends
     | "credentials"
     | "credentialsRefreshMs"
     | "minReplicas"
+    | "allowEviction"
   > {
   /**
    * The prefix of every key. Unless it contains a Redis Cluster hash tag such as `{shop}`, the
@@ -49,6 +50,7 @@ const OPTION_CHECKS: Record<keyof RedisCompanionOptions, OptionCheck> = {
   credentials: skipCheck,
   credentialsRefreshMs: skipCheck,
   minReplicas: skipCheck,
+  allowEviction: skipCheck,
   name: skipCheck,
   keyPrefix: checkKeyPrefix,
 };

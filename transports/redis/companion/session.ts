@@ -18,7 +18,6 @@ import {
   systemRandom,
   type TransportContext,
 } from "@bq/core/transport";
-import { evictionFaults } from "../connecting/server_checks.ts";
 import { type RedisReply, replyText, type ScriptCall } from "../client.ts";
 import { adaptClient } from "../clients/adapt.ts";
 import { connect } from "../connecting/connect.ts";
@@ -149,21 +148,10 @@ export class Session {
       const signals = { signal, closed: signal };
       this.#connection = await connect(this.#options, userClient, this.#context, signals);
       this.#openError = undefined;
-      void this.#warnOfEviction(this.#connection);
     } catch (error) {
       this.#openError = asError(error);
     }
     this.#pendingOpen = undefined;
-  }
-
-  async #warnOfEviction(connection: BrokerConnection): Promise<void> {
-    const info = await connection.call(["INFO", "memory"], this.#routingKey).then(
-      replyText,
-      () => "",
-    );
-    for (const { message, cure: advice } of evictionFaults(info, "all timers")) {
-      this.#context.emit({ type: "warning", code: "eviction", message: `${message}: ${advice}` });
-    }
   }
 }
 

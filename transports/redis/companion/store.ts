@@ -52,7 +52,7 @@ const MUST_NOT_EXIST = "";
  * Says whether the caller of a script needs to know that a failed call may have been applied.
  *
  * - `ordinary`: a read, or a write whose caller does not need to know.
- * - `confirmed`: a write whose caller must know. Over TCP, it waits for `minReplicas` replicas.
+ * - `confirmed`: a write whose caller must know. Over TCP, it also waits for replicas.
  * - `counting`: a write that would count twice if its caller repeated it.
  */
 export type CallKind = "ordinary" | "confirmed" | "counting";

@@ -89,7 +89,7 @@ export class RedisCompanionStore extends ScriptStore {
       if (event.type !== "warning") return;
       // While the server is down, every attempt to connect repeats the same setting warnings.
       if (event.code === "setting" && !this.#settingWarnings.first(event.message)) return;
-      const warning = { code: event.code, message: `the companion (Redis): ${event.message}` };
+      const warning = { ...event, message: `the companion (Redis): ${event.message}` };
       for (const listener of this.#warningListeners) listener(warning);
     });
   }

@@ -1,6 +1,6 @@
 /**
- * Opens the Redis connection for a transport or a companion store, and warns about settings that
- * are ineffective or unsafe.
+ * Opens the Redis connection for a transport or a companion store, and refuses or warns about
+ * settings that are ineffective or unsafe.
  *
  * @module
  */
@@ -9,16 +9,17 @@ import {
   BabelQueueError,
   type TransportContext,
   warnOfTwoLogins,
-  warnOfUnusedKeys,
   watchCredentials,
 } from "@bq/core/transport";
 import type { AdaptedClient } from "../clients/adapt.ts";
 import { BunClients } from "../clients/bun_redis.ts";
+import { DefaultWaitSetup } from "../clients/default_wait.ts";
 import { ownClients } from "../clients/own.ts";
 import { BrokerConnection, type ClientSource } from "../connection.ts";
 import { connectionError } from "../errors.ts";
 import { missesFailovers } from "../internals.ts";
-import { ignoredSettings } from "./ignored_settings.ts";
+import { refuseEvictingServer } from "./eviction.ts";
+import { checkIgnoredSettings } from "./ignored_settings.ts";
 import { openError } from "./open_error.ts";
 import type { ResolvedOptions } from "../options.ts";
 
@@ -34,25 +35,25 @@ export async function connect(
   context: Omit<TransportContext, "bytes">,
   { signal, closed }: { readonly signal: AbortSignal; readonly closed: AbortSignal },
 ): Promise<BrokerConnection> {
-  warnOfUnusedKeys(options.unusedKeys, context);
-  for (const message of ignoredSettings(options)) {
-    context.emit({ type: "warning", code: "setting", message });
-  }
+  checkIgnoredSettings(options, context);
   if (options.client !== undefined && missesFailovers(options.client as object)) {
-    const message =
-      "the client you passed does not listen for Sentinel failovers, so a planned failover " +
-      "loses about 10 s of confirmed publishes: set the client's 'failoverDetector' option";
-    context.emit({ type: "warning", code: "setting", message });
+    throw new BabelQueueError(
+      "invalid_option",
+      "Cannot use option 'client': it does not listen for Sentinel failovers, so a planned " +
+        "failover would lose about 10 s of confirmed publishes; create the client with " +
+        "'failoverDetector: true'",
+    );
   }
   // Bun's adapter is a factory of duplicates, so the transport treats them as clients of its own.
   const clientSource = userClient === undefined
     ? await createOwnClientSource(options, context)
     : userClient instanceof BunClients
-    ? { own: userClient, rotates: false }
+    ? createBunClientSource(userClient, options, context)
     : { user: userClient };
   const connection = new BrokerConnection(clientSource, context, closed);
   try {
     await connection.open(signal);
+    await refuseEvictingServer(connection, options, context.clock, signal);
     return connection;
   } catch (error) {
     await connection.close();
@@ -61,6 +62,15 @@ export async function connect(
       ? await openError(error, options, context.clock)
       : connectionError("connect to Redis", error);
   }
+}
+
+function createBunClientSource(
+  clients: BunClients,
+  { minReplicas }: ResolvedOptions,
+  context: Omit<TransportContext, "bytes">,
+): ClientSource {
+  const own = minReplicas === 0 ? clients : clients.withDefaultWait(new DefaultWaitSetup(context));
+  return { own, rotates: false };
 }
 
 async function createOwnClientSource(

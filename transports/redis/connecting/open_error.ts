@@ -84,8 +84,8 @@ function failedPeer(cause: unknown, { server, cluster, clientOptions }: Resolved
   }
   const option = "clientOptions.tls";
   if (options.sentinels) {
-    const tls = Boolean(options.tls && options.enableTLSForSentinelMode);
-    const on = `set '${option}' and 'clientOptions.enableTLSForSentinelMode' for the master`;
+    const tls = Boolean(options.tls);
+    const on = `set '${option}' for the master`;
     return { address: undefined, tls, option, on, disableAdvice: "" };
   }
   return {

@@ -71,7 +71,7 @@ export async function checkServer(
 
 /**
  * Like `evictionFaults`, but also warns if the policy is missing or unknown, or evicts keys that
- * expire. Workers do not warn about those policies, because their queues are safe.
+ * expire. Clients accept those policies, because their queues are safe.
  */
 function findPolicyFaults(info: string, dataAtRisk: string): Fault[] {
   const policy = /^maxmemory_policy:(\S+)/m.exec(info)?.[1];
@@ -119,7 +119,7 @@ function findMemoryFaults(info: string): Fault[] {
 }
 
 /** Reads a numeric field of `INFO`, or returns 0 if the field is missing. */
-function infoNumber(info: string, field: string): number {
+export function infoNumber(info: string, field: string): number {
   return Number(new RegExp(`^${field}:(\\d+)`, "m").exec(info)?.[1] ?? 0);
 }
 

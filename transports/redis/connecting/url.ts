@@ -2,8 +2,8 @@
  * Parses a Redis URL into connection options for ioredis and options for the transport.
  *
  * A URL may be shared with programs that use other Redis clients. The query keys of well-known
- * clients are accepted and reported as unused, so that the caller can warn. An unknown key is an
- * error.
+ * clients are accepted and reported as unused, for `ignored_settings.ts` to judge. An unknown key
+ * is an error.
  *
  * @module
  */
@@ -30,8 +30,8 @@ export interface RedisUrl {
   readonly server: ServerOptions;
   /** The transport options that the query sets. */
   readonly fromQuery: QueryOptions;
-  /** Query keys that are accepted but have no effect. */
-  readonly unusedKeys: readonly string[];
+  /** The query's keys that have no effect, with their values. */
+  readonly unusedQuery: Readonly<Record<string, string>>;
 }
 
 /** The transport's query keys that `readUrl` parses; `url_keys.ts` has the rest. Contract: R90. */
@@ -91,6 +91,7 @@ export function readUrl(
   const fromQuery = parseTransportOptions(query, optionName);
   const clientOptions: Record<string, string | number | boolean> = {};
   const unusedKeys: string[] = [];
+  let asksForSsl = false;
   for (const [key, value] of query) {
     const label = `${optionName} ${key}`;
     if (TRANSPORT_KEYS.includes(key)) {
@@ -102,6 +103,9 @@ export function readUrl(
       if (value !== "") clientOptions[key] = Number(value);
     } else if (CLIENT_BOOLEAN_KEYS.test(key)) {
       clientOptions[key] = value !== "" && parseBoolean(label, value);
+    } else if (key === "ssl" && value !== "" && parseBoolean(label, value.toLowerCase())) {
+      // This is how redis-py and other clients ask for TLS.
+      asksForSsl = true;
     } else if (OTHER_CLIENT_KEYS.some((pattern) => pattern.test(key))) unusedKeys.push(key);
     else if (isTransportOption(key)) {
       throw new BabelQueueError(
@@ -114,16 +118,21 @@ export function readUrl(
         "invalid_option",
         `Cannot use option '${optionName}': its query has the unknown key '${key}'; ` +
           "valid keys are laravel, prefix, retry_after, migration_batch_size, layout, cluster, " +
-          "min_replicas, processing_suffix and the ioredis options",
+          "min_replicas, allow_eviction, processing_suffix and the ioredis options",
       );
     }
   }
   // The URL's own scheme, login, host, port and database override the same settings in its query.
-  const server = { ...clientOptions, ...toServerOptions(url) };
+  const server: ServerOptions = {
+    ...clientOptions,
+    ...(asksForSsl && { tls: true }),
+    ...toServerOptions(url),
+  };
   const overriddenKeys = Object.keys(clientOptions).filter((key) =>
     clientOptions[key] && clientOptions[key] !== server[key]
   );
-  return { server, fromQuery, unusedKeys: [...unusedKeys, ...overriddenKeys] };
+  const unusedPairs = [...unusedKeys, ...overriddenKeys].map((key) => [key, query.get(key)!]);
+  return { server, fromQuery, unusedQuery: Object.fromEntries(unusedPairs) };
 }
 
 function parseTransportOptions(query: BrokerUrl["query"], optionName: string): QueryOptions {

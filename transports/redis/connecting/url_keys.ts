@@ -20,6 +20,7 @@ const OPTION_PARSERS: UrlKeys<RedisOptions & { readonly clustered?: boolean }> =
   prefix: (prefix) => ({ prefix }),
   processing_suffix: (processingSuffix) => ({ processingSuffix }),
   min_replicas: (count) => ({ minReplicas: Number(count || NaN) }),
+  allow_eviction: (value) => ({ allowEviction: urlSwitch("allow_eviction", value) }),
   cluster: (value) => ({ clustered: urlSwitch("cluster", value) }),
 };
 

@@ -1,9 +1,8 @@
 /**
- * Tests two warnings that a worker emits (`transports/redis/admin/admin.ts`).
+ * Tests a warning that a worker emits (`transports/redis/admin/admin.ts`).
  *
  * `foreignPrefix` means that the queue has messages under a key prefix that the worker does not
- * read, such as Laravel's. `eviction` means that the server may evict queues when its memory is
- * full.
+ * read, such as Laravel's.
  *
  * @module
  * @level short
@@ -105,22 +104,6 @@ for (const layout of ["legacy", "zset"] as const) {
     assert.deepEqual(await collectWarnings(freshQueue(), { layout }), []);
   }, { ignore });
 }
-
-test("a worker warns about the eviction policy allkeys-lru, but not volatile-lru", async () => {
-  await withServer(async (server) => {
-    try {
-      await server.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru");
-      const [text] = await collectWarnings(freshQueue(), { layout: "zset" }, "eviction");
-      assert.match(text!, /'allkeys-lru'.*'noeviction'/);
-
-      // A volatile policy evicts only keys that expire, and queues do not.
-      await server.call("CONFIG", "SET", "maxmemory-policy", "volatile-lru");
-      assert.deepEqual(await collectWarnings(freshQueue(), { layout: "zset" }), []);
-    } finally {
-      await server.call("CONFIG", "SET", "maxmemory-policy", "noeviction");
-    }
-  });
-}, { ignore });
 
 test(
   "a worker handles messages even if the ACL denies the INFO and EXISTS of its checks",

@@ -3,7 +3,7 @@
  * already have: `keyPrefix`, auto-pipelining, `stringNumbers`, a process that gets frozen, and
  * Redis 6.0.
  *
- * A `setting` warning reports a client setting that has no effect
+ * An error or a `setting` warning reports a client setting that has no effect
  * (`connecting/ignored_settings.ts`).
  *
  * @module
@@ -43,7 +43,7 @@ function recordWarnings(code: string) {
   return { warnings, options: { queue: freshQueue(), deadLetter: true, onEvent } };
 }
 
-test("a client's keyPrefix causes a warning only if the client does not apply it", async () => {
+test("a client's keyPrefix is refused only if the client does not apply it", async () => {
   const { url } = broker();
   const keyPrefix = "shop:";
   const unprefixed = new Redis(url);
@@ -66,11 +66,12 @@ test("a client's keyPrefix causes a warning only if the client does not apply it
       const { warnings, options } = recordWarnings("setting");
       const bq = new BabelQueue(redis(client), options);
       try {
-        await bq.publish(URN, {});
-        const key = (appliesPrefix ? keyPrefix : "") + options.queue;
-        const length = await unprefixed.llen(key);
-        assert.equal(length, 1, `${name}: '${key}' has ${length} messages`);
-        assert.equal(warnings.length, appliesPrefix ? 0 : 1, `${name}: warnings [${warnings}]`);
+        const publishing = bq.publish(URN, {});
+        if (appliesPrefix) await publishing;
+        else await assert.rejects(publishing, { code: "invalid_option", message: /'keyPrefix'/ });
+        assert.equal(await unprefixed.llen(keyPrefix + options.queue), Number(appliesPrefix), name);
+        assert.equal(await unprefixed.llen(options.queue), 0, name);
+        assert.deepEqual(warnings, [], name);
       } finally {
         await bq.close();
       }
@@ -80,18 +81,20 @@ test("a client's keyPrefix causes a warning only if the client does not apply it
   }
 }, { ignore });
 
-test("a companion warns if its URL and clientOptions.db name different databases", async () => {
-  const { warnings, options } = recordWarnings("setting");
-  const companion = redisCompanion(`${broker().url}/0`, { clientOptions: { db: 3 } });
-  const bq = new BabelQueue(redis(broker().url), { ...options, companion });
-  try {
-    await new Jobs(bq).publish(URN, {});
-    assert.equal(warnings.length, 1);
-    assert.match(warnings[0]!, /companion.*'db'/);
-  } finally {
-    await bq.close();
-  }
-}, { ignore });
+test(
+  "a companion is refused if its URL and clientOptions.db name different databases",
+  async () => {
+    const { options } = recordWarnings("setting");
+    const companion = redisCompanion(`${broker().url}/0`, { clientOptions: { db: 3 } });
+    const bq = new BabelQueue(redis(broker().url), { ...options, companion });
+    try {
+      await assert.rejects(new Jobs(bq).publish(URN, {}), /'db'.*keys stay the same/);
+    } finally {
+      await bq.close();
+    }
+  },
+  { ignore },
+);
 
 for (
   const { name, Client } of [{ name: "ioredis", Client: Redis }, {

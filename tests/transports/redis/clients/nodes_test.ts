@@ -90,8 +90,8 @@ testOnNodes(
         message: /unknown master name 'other'; check 'clientOptions.name'/,
       },
       {
-        overrides: { enableTLSForSentinelMode: undefined },
-        message: /needs TLS.*enableTLSForSentinelMode/,
+        overrides: { tls: undefined },
+        message: /needs TLS, set 'clientOptions.tls' for the master/,
       },
       { overrides: { tls: {} }, message: /not trusted.*'clientOptions.tls.ca'/ },
       { overrides: { password: "wrong" }, message: /WRONGPASS.*'credentials'/ },
@@ -171,24 +171,41 @@ testOnNodes(
 );
 
 testOnNodes(
-  "a user's Sentinel client causes a warning unless it sets failoverDetector",
+  "a user's Sentinel client is refused unless it sets failoverDetector",
   async (fixture) => {
     for (const failoverDetector of [false, true]) {
-      const { clientOptions } = sentinelOptions(sentinels, { failoverDetector });
+      const { clientOptions } = sentinelOptions(sentinels, {
+        failoverDetector,
+        enableTLSForSentinelMode: true,
+      });
       const client = new Redis({ ...clientOptions, lazyConnect: true } as never);
       fixture.onClose(() => client.disconnect());
       const { bq, seen } = fixture.clientOn(redis({ client }));
-      await bq.connect();
-      const warnings = seen.of("warning").map(({ message }) => message);
-      assert.deepEqual(
-        warnings.map((message) => /failoverDetector/.test(message)),
-        failoverDetector ? [] : [true],
-        `with failoverDetector: ${failoverDetector}, the warnings are [${warnings}]`,
-      );
+      if (failoverDetector) await bq.connect();
+      else {await assert.rejects(bq.connect(), {
+          code: "invalid_option",
+          message: /failoverDetector/,
+        });}
+      assert.deepEqual(seen.of("warning"), []);
     }
   },
   { sanitize: false },
 );
+
+for (const kind of ["a cluster", "Sentinels"]) {
+  testOnNodes(`with ${kind}, a publish waits for the replica by default`, async (fixture) => {
+    const isCluster = kind === "a cluster";
+    const { master } = await (isCluster ? cluster : sentinels).settled();
+    await eventually(async () => /lag=0/.test(await master.ask(["INFO", "replication"])));
+    const countWaits = async (): Promise<number> =>
+      Number(/cmdstat_wait:calls=(\d+)/.exec(await master.ask(["INFO", "commandstats"]))?.[1] ?? 0);
+    const waitsBefore = await countWaits();
+    const options = isCluster ? clusterOptions(cluster) : sentinelOptions(sentinels);
+    const { bq } = fixture.clientOn(redis(options));
+    await bq.publish("urn:babel:orders:created", {}, { queue: cluster.tags.pair + fixture.queue });
+    assert.equal(await countWaits(), waitsBefore + 1);
+  });
+}
 
 // Contract: R96.
 testOnNodes(

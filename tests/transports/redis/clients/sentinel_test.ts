@@ -58,40 +58,6 @@ for (const layout of ["zset", "legacy"] as const) {
   );
 }
 
-for (
-  const { minReplicas, result, warningCount } of [
-    { minReplicas: 1, result: "does not warn", warningCount: 0 },
-    { minReplicas: 0, result: "warns once", warningCount: 1 },
-  ]
-) {
-  sentinelTest(
-    `a worker with minReplicas ${minReplicas} ${result} that a failover can lose messages`,
-    async () => {
-      const { port, name, master } = sentinel!;
-      const server = await RespClient.connect(master.port);
-      // Wait until the master reports its replica.
-      await eventually(async () => /state=online/.test(await server.text("INFO", "replication")))
-        .finally(() => server.close());
-
-      const warnings: string[] = [];
-      const clientOptions = { sentinels: [{ host: "127.0.0.1", port }], name };
-      const bq = new BabelQueue(redis({ clientOptions, minReplicas }), {
-        queue: freshQueue(),
-        onEvent: (event) => {
-          if (event.type === "warning" && event.code === "promiseLimited") {
-            warnings.push(event.message);
-          }
-        },
-      });
-      bq.handle(URN, () => {});
-      for (let round = 0; round < 2; round++) await bq.consume({ waitMs: 0 });
-      await eventually(() => warnings.length >= warningCount).finally(() => bq.close());
-      assert.equal(warnings.length, warningCount, `the warnings are ${JSON.stringify(warnings)}`);
-      for (const warning of warnings) assert.match(warning, /set 'minReplicas'/);
-    },
-  );
-}
-
 sentinelTest("an idle legacy worker blocks on the master, and a publish wakes it", () => {
   const { port, name, master } = sentinel!;
   return assertWakes([master.port], {
@@ -113,19 +79,6 @@ sentinelTest("open() rejects an unknown master name, and gives that as the reaso
     },
   );
   await transport.close();
-});
-
-sentinelTest("connect() warns if `tls` is set without `enableTLSForSentinelMode`", async () => {
-  const { port, name } = sentinel!;
-  const clientOptions = { sentinels: [{ host: "127.0.0.1", port }], name, tls: {} };
-  const warnings: string[] = [];
-  const bq = new BabelQueue(redis({ clientOptions }), {
-    onEvent: (event) => {
-      if (event.type === "warning") warnings.push(`${event.code} ${event.message}`);
-    },
-  });
-  await bq.connect().finally(() => bq.close());
-  assert.match(warnings.join("\n"), /^setting .*enableTLSForSentinelMode'$/);
 });
 
 // This test must be the last in the file, because it kills the shared master.

@@ -1,8 +1,8 @@
 /**
- * Tests the warnings about settings that have no effect
+ * Tests the errors and warnings about settings that have no effect
  * (`transports/redis/connecting/ignored_settings.ts`). No test opens a connection.
  *
- * The word "secret" marks the values that a warning must not quote.
+ * The word "secret" marks the values that a message must not quote.
  *
  * @module
  * @level unit
@@ -16,7 +16,52 @@ import { test } from "../../../fixtures/harness.ts";
 const client = { call: () => Promise.resolve(null) };
 const sentinel = { sentinels: [{ host: "s" }], name: "main" };
 
-const IGNORED_SETTINGS: readonly { what: string; options: object; warning: RegExp }[] = [
+interface Row {
+  readonly what: string;
+  readonly options: object;
+  readonly warning: RegExp;
+  /** True if the setting causes only a warning. */
+  readonly isAccepted?: boolean;
+}
+
+const IGNORED_SETTINGS: readonly Row[] = [
+  {
+    what: "tuning alongside `client`",
+    options: { client, clientOptions: { connectTimeout: 3_000 } },
+    warning: /'connectTimeout'/,
+    isAccepted: true,
+  },
+  {
+    what: "tuning in `redisOptions`",
+    options: { cluster: ["redis://h"], clientOptions: { redisOptions: { keepAlive: 1 } } },
+    warning: /'redisOptions'/,
+    isAccepted: true,
+  },
+  {
+    what: "`db` in the query, if the path has another database",
+    options: { url: "redis://h/0?db=3" },
+    warning: /'db' has no effect in the URL's query/,
+  },
+  {
+    what: "`database` in the query",
+    options: { url: "redis://h?database=3" },
+    warning: /'database'/,
+  },
+  {
+    what: "`prefix` in a cluster URL",
+    options: { cluster: ["redis://h?prefix=secret"] },
+    warning: /set the option 'prefix'/,
+  },
+  {
+    what: "a certificate in the query of a URL without TLS",
+    options: { url: "redis://h?ssl_ca_certs=secret" },
+    warning: /'ssl_ca_certs'.*rediss:/,
+  },
+  {
+    what: "`tls` with `enableTLSForSentinelMode: false`",
+    options: { clientOptions: { ...sentinel, tls: {}, enableTLSForSentinelMode: false } },
+    warning: /master would not use TLS/,
+  },
   {
     what: "a host and port that the default URL overrides",
     options: { clientOptions: { host: "secret", port: 1, password: "secret" } },
@@ -46,6 +91,7 @@ const IGNORED_SETTINGS: readonly { what: string; options: object; warning: RegEx
     what: "a password that the URL overrides",
     options: { url: "redis://:secret1@h", clientOptions: { password: "secret2" } },
     warning: /'password'/,
+    isAccepted: true,
   },
   { what: "`database`", options: { clientOptions: { database: 3 } }, warning: /'database'/ },
   {
@@ -106,21 +152,28 @@ const IGNORED_SETTINGS: readonly { what: string; options: object; warning: RegEx
     warning: /'keyPrefix'.*when you pass 'client'/,
   },
 ];
-for (const { what, options, warning } of IGNORED_SETTINGS) {
-  test(`ignoredSettings() warns once about ${what}, and quotes no value`, () => {
-    const warnings = ignoredSettings(resolveOptions(options));
-    assert.equal(warnings.length, 1, `the warnings are ${JSON.stringify(warnings)}`);
-    assert.match(warnings[0]!, warning);
-    assert.doesNotMatch(warnings[0]!, /secret/);
+for (const { what, options, warning, isAccepted = false } of IGNORED_SETTINGS) {
+  const verb = isAccepted ? "warns about" : "refuses";
+  test(`ignoredSettings() ${verb} ${what}, and quotes no value`, () => {
+    const settings = ignoredSettings(resolveOptions(options));
+    assert.deepEqual(settings.map(({ isRefused }) => isRefused), [!isAccepted]);
+    assert.match(settings[0]!.message, warning);
+    assert.doesNotMatch(settings[0]!.message, /secret/);
   });
 }
 
-test("resolveOptions() reports `db` in the query as unused if the URL's path has a database", () => {
-  assert.deepEqual(resolveOptions({ url: "redis://h/0?db=3" }).unusedKeys, ["db"]);
+test("`ssl` in the query turns TLS on, unless it is false", () => {
+  assert.equal(resolveOptions({ url: "redis://h?ssl=True" }).server["tls"], true);
+  assert.equal(resolveOptions({ url: "redis://h?ssl=false" }).server["tls"], undefined);
 });
 
 const HARMLESS_SETTINGS: readonly { what: string; options: object }[] = [
   { what: "empty options", options: {} },
+  { what: "Sentinels with `tls`", options: { clientOptions: { ...sentinel, tls: {} } } },
+  {
+    what: "another client's query keys that agree with the URL",
+    options: { url: "rediss://h/3?database=3&ssl_cert_reqs=required" },
+  },
   { what: "Sentinel settings", options: { clientOptions: sentinel } },
   {
     what: "settings that repeat the default URL",
@@ -152,7 +205,7 @@ const HARMLESS_SETTINGS: readonly { what: string; options: object }[] = [
   },
 ];
 for (const { what, options } of HARMLESS_SETTINGS) {
-  test(`ignoredSettings() does not warn about ${what}`, () => {
+  test(`ignoredSettings() does not report ${what}`, () => {
     assert.deepEqual(ignoredSettings(resolveOptions(options)), []);
   });
 }

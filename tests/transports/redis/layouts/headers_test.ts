@@ -65,7 +65,7 @@ for (const { layout, result, expectedNames, warningCount } of LAYOUTS) {
 
 // Contract: G8a, R80.
 test(
-  "the headers of a body that is not UTF-8 are dropped with one warning",
+  "a body that is not UTF-8 loses its tracing headers with one warning",
   () =>
     new QueueFixture().run(async (fixture) => {
       const { bq, seen } = fixture.clientOn(redis(broker().url));
@@ -74,7 +74,7 @@ test(
       assert.deepEqual(seen.of("warning"), []);
 
       for (let n = 0; n < 2; n++) {
-        await bq.publishRaw(fixture.queue, body, { headers: { tenant: "7" } });
+        await bq.publishRaw(fixture.queue, body, { headers: { tracestate: "shop=7" } });
       }
       assert.deepEqual(seen.of("warning").map(({ code }) => code), ["headersDropped"]);
       assert.match(seen.of("warning")[0]!.message, /not UTF-8/);
@@ -83,6 +83,24 @@ test(
     }),
   { ignore },
 );
+
+for (const delayMs of [0, 60_000]) {
+  test(
+    `publishRaw() refuses a binary body with headers, with a delay of ${delayMs} ms`,
+    () =>
+      new QueueFixture().run(async (fixture) => {
+        const { bq } = fixture.clientOn(redis(broker().url), { companion: true });
+        const options = { headers: { "content-encoding": "gzip" }, delayMs };
+        await assert.rejects(bq.publishRaw(fixture.queue, Uint8Array.of(0x1f, 0x8b), options), {
+          code: "unsupported",
+          message: /'content-encoding' would be lost.*Base64/,
+        });
+        assert.equal((await bq.size()).ready, 0);
+        await bq.publishRaw(fixture.queue, new TextEncoder().encode("é"), options);
+      }),
+    { ignore },
+  );
+}
 
 test(
   "publish() drops a message's `key` with a warning, because Redis cannot store it",

@@ -1,0 +1,93 @@
+/**
+ * Tests that a server which may evict queues is refused (`transports/redis/connecting/eviction.ts`).
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { memory } from "@bq/core";
+import { redis, redisCompanion, transportFromUrl } from "@bq/redis";
+import {
+  absentRedis,
+  brokerOfFile,
+  RespClient,
+  startRedis,
+} from "../../../fixtures/brokers/mod.ts";
+import { test } from "../../../fixtures/harness.ts";
+import { QueueFixture } from "../../../fixtures/queue_fixture.ts";
+
+const URN = "urn:babel:orders:created";
+const REFUSAL = /'allkeys-lru'.*'noeviction'.*'allowEviction'/;
+const DELAYED = { delayMs: 60_000 };
+const ignore = await absentRedis({ own: true });
+const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
+
+async function configure(policy: string, maxmemory: string): Promise<void> {
+  const server = await RespClient.connect(broker().port);
+  await server.call("CONFIG", "SET", "maxmemory-policy", policy);
+  await server.call("CONFIG", "SET", "maxmemory", maxmemory);
+  await server.close();
+}
+
+function evictionTest(
+  name: string,
+  work: (fixture: QueueFixture, url: string) => Promise<void>,
+): void {
+  test(name, async () => {
+    await configure("allkeys-lru", "100mb");
+    await new QueueFixture().run((fixture) => work(fixture, broker().url));
+  }, { ignore });
+}
+
+evictionTest("a publisher and a worker refuse an evicting server", async (fixture, url) => {
+  const { bq } = fixture.clientOn(redis(url));
+  await assert.rejects(bq.publish(URN, {}), { code: "invalid_option", message: REFUSAL });
+  await assert.rejects(bq.handle(URN, () => {}).run(), {
+    code: "invalid_option",
+    message: REFUSAL,
+  });
+});
+
+evictionTest(
+  "a companion refuses an evicting server, unless it has allowEviction",
+  async (fixture, url) => {
+    const refusing = fixture.clientOn(memory(), { companion: redisCompanion(url) });
+    await assert.rejects(refusing.bq.publish(URN, {}, DELAYED), REFUSAL);
+    const companion = redisCompanion(url, { allowEviction: true });
+    await fixture.clientOn(memory(), { companion }).bq.publish(URN, {}, DELAYED);
+  },
+);
+
+evictionTest(
+  "allowEviction, allow_eviction and the tools accept an evicting server",
+  async (fixture, url) => {
+    const transports = [
+      redis(url, { allowEviction: true }),
+      redis(`${url}?allow_eviction=1`),
+      transportFromUrl(url),
+    ];
+    for (const transport of transports) {
+      await fixture.clientOn(transport, { companion: true }).bq.publish(URN, {}, DELAYED);
+    }
+    assert.throws(() => redis(url, { allowEviction: "yes" as never }), /'allowEviction'/);
+  },
+);
+
+evictionTest("a policy that cannot evict a queue is accepted", async (fixture, url) => {
+  for (const [policy, maxmemory] of [["volatile-lru", "100mb"], ["allkeys-lru", "0"]] as const) {
+    await configure(policy, maxmemory);
+    await fixture.clientOn(redis(url)).bq.publish(URN, {});
+  }
+});
+
+evictionTest(
+  "a later change of policy stops neither a client nor its companion",
+  async (fixture, url) => {
+    await configure("noeviction", "0");
+    const { bq } = fixture.clientOn(redis(url), { companion: true });
+    await bq.publish(URN, {});
+    await configure("allkeys-lru", "100mb");
+    await bq.publish(URN, {}, DELAYED);
+  },
+);

@@ -8,7 +8,7 @@
  * @module
  */
 
-/** A relay has only a few unmarked claims at a time. The rest is a margin for a shared store. */
+/** A relay's marks bring their tokens along, so this limit affects only other callers. */
 const MAX_CLAIMS = 16;
 
 /** A row that a relay has published, and the token of the claim in which the relay got it. */
@@ -47,10 +47,10 @@ export class RecentClaims {
     for (const id of ids) claimedIds?.delete(id);
   }
 
-  /** Counts how many of `ids` a claim has. */
+  /** Counts how many of `ids` a claim has. If it is no longer remembered, it may have them all. */
   countIds(token: string, ids: readonly string[]): number {
     const claimedIds = this.#idsOf(token);
-    return ids.filter((id) => claimedIds?.has(id)).length;
+    return ids.filter((id) => claimedIds?.has(id) ?? true).length;
   }
 
   #idsOf(token: string): Set<string> | undefined {
@@ -58,8 +58,8 @@ export class RecentClaims {
   }
 
   /**
-   * Groups the ids of a mark by the token that their rows must still carry. Ids without a recent
-   * claim are under `undefined`. If the caller is not a relay, an id is under each of its claims.
+   * Groups the ids of a mark by the token that their rows must still carry. A relay's ids always
+   * have one. Another caller's id is under each of its recent claims, or else under `undefined`.
    */
   groupByToken(ids: readonly string[]): Map<string | undefined, string[]> {
     const groups: Map<string | undefined, string[]> = new Map();
@@ -67,12 +67,13 @@ export class RecentClaims {
       if (!groups.has(token)) groups.set(token, []);
       groups.get(token)!.push(id);
     };
-    const rows: readonly { id: string; token?: string }[] = rowsByIds.get(ids) ??
-      ids.map((id) => ({ id }));
-    for (const { id, token } of rows) {
-      const claims = this.#claims.filter((claim) =>
-        (token === undefined || claim.token === token) && claim.ids.has(id)
-      );
+    const relayRows = rowsByIds.get(ids);
+    if (relayRows !== undefined) {
+      for (const { id, token } of relayRows) add(token, id);
+      return groups;
+    }
+    for (const id of ids) {
+      const claims = this.#claims.filter((claim) => claim.ids.has(id));
       if (claims.length === 0) add(undefined, id);
       for (const claim of claims) add(claim.token, id);
     }

@@ -341,8 +341,9 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   /**
-   * Deletes published rows, or marks them as published if `keepPublishedMs` is set. A row that this
-   * store has recently claimed is changed only while it still belongs to that claim.
+   * Deletes published rows, or marks them as published if `keepPublishedMs` is set. A row that a
+   * relay passes, or that this store has recently claimed, is changed only while it still belongs
+   * to its claim.
    *
    * @param ids The row ids.
    */

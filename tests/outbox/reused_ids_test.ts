@@ -190,6 +190,22 @@ for (const client of await clientsOfFile()) {
     },
   );
 
+  testOutbox(
+    "keeps a new row when a relay marks a claim that the store has forgotten",
+    async ({ db, store }) => {
+      const id = await store.save("{}", "orders", {}, db);
+      const { token } = await store.claim(1, LEASE_MS);
+      await loseAllRows(db, store.table);
+      await store.save("{}", "orders", {}, db);
+      // The store remembers 16 claims.
+      for (let claims = 0; claims < 20; claims++) {
+        await store.release((await store.claim(1, LEASE_MS)).token, [id]);
+      }
+      await store.published(idsToMark([{ id, token }]));
+      assert.equal((await store.backlog()).pending, 1);
+    },
+  );
+
   testOutbox("lists each id once in a mark that covers two claims", async ({ db, store }) => {
     // With 10,000 rows in a batch, a second list exceeds the memory of MySQL's range optimizer.
     const statements: string[] = [];

@@ -14,6 +14,8 @@ export interface Write {
   readonly key: string;
   /** The claim's token, or null for a mark. */
   readonly token: string | null;
+  /** The consumer that a mark names, if any. */
+  readonly consumer?: number | undefined;
   /** The time until the claim or mark expires; null means never. */
   readonly ms: number | null;
 }

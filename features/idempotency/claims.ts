@@ -2,7 +2,8 @@
  * The protocol by which `idempotent` and `withTransaction` keep a message from being handled twice:
  *
  * 1. _Claim_ the message's id in the store. A claim is a lock with a lease and a unique token. If
- *    another delivery holds it, defer the message. If the id is already marked, skip the message.
+ *    another delivery holds it, defer the message. If the id is already marked, skip the message,
+ *    or fail it if the mark is another consumer's (see `identity.ts`).
  * 2. Run the handler, and extend the lease three times per `leaseMs`.
  * 3. On success, replace the claim with a _mark_, the record that the message was handled. On
  *    failure, release the claim so that a retry can run.
@@ -10,7 +11,7 @@
  * @module
  */
 
-import { BabelQueueError, DependencyError } from "../../core/errors.ts";
+import { BabelQueueError, DependencyError, NonRetriableError } from "../../core/errors.ts";
 import { catchRejection, codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
 import { chargedStepMs, STORE_TIMEOUT_STEP_MS } from "../../internal/util/timeouts.ts";
@@ -18,21 +19,15 @@ import { deliveryOf, type HandlerContext, isWorkerContext } from "../../runtime/
 import type { Middleware } from "../../runtime/api/plugin.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import { CLAIMED_WITH_WARNING, FULL_WARNING } from "./full_server.ts";
+import { assertSameConsumer, type Identity } from "./identity.ts";
 import { isMessageFault } from "./message_faults.ts";
 import type { ResolvedIdempotentOptions } from "./options.ts";
-import {
-  type ClaimingStore,
-  type ClaimResult,
-  isUsableId,
-  keyOfMessage,
-  type MaybePromise,
-} from "./store.ts";
+import type { ClaimingStore, ClaimResult, MaybePromise } from "./store.ts";
 import { warnOfFailureAfterMark, warnOfIgnoredAbort } from "./warnings.ts";
 
 /** A claim that this worker holds while a handler runs. */
-export interface Claim {
+export interface Claim extends Identity {
   readonly store: ClaimingStore;
-  readonly id: string;
   readonly token: string;
   readonly ttlMs: number;
   readonly leaseMs: number;
@@ -55,7 +50,7 @@ type HeldClaims = WeakMap<object, readonly Claim[]>;
 /**
  * Returns the claims that are held in this process. All copies of the library share the map, or
  * the `withTransaction` of one copy would wait forever for the claim of another's `idempotent`.
- * If you change `Claim`, raise the version in the key, so that no copy misreads another's claims.
+ * If a change to `Claim` could make one copy misread another's claims, raise the key's version.
  */
 function getHeldClaims(): HeldClaims {
   const globals = globalThis as Record<symbol, HeldClaims | undefined>;
@@ -65,40 +60,50 @@ function getHeldClaims(): HeldClaims {
 /** For each delivery, the tokens of claims that may still exist because a store call failed. */
 const unreleasedTokens: WeakMap<object, Map<ClaimingStore, string>> = new WeakMap();
 
-/** Returns the claim that the delivery of `ctx` already holds in `store`, if any. */
-export function findHeldClaim(ctx: HandlerContext, store: ClaimingStore): Claim | undefined {
+/** Returns the claim that the delivery of `ctx` holds in `store`, if any: on `id`, if given. */
+export function findHeldClaim(
+  ctx: HandlerContext,
+  store: ClaimingStore,
+  id?: string,
+): Claim | undefined {
   const delivery = deliveryOf(ctx);
-  return delivery && getHeldClaims().get(delivery)?.findLast((claim) => claim.store === store);
+  const claims = delivery && getHeldClaims().get(delivery);
+  return claims?.findLast((claim) => claim.store === store && (id ?? claim.id) === claim.id);
 }
 
 /**
  * Runs `work` under a claim, unless the message has already been handled, and then marks the
  * message. A failure to write the mark only goes to `onStoreError`. Contract: C208–C211.
  *
- * @param work Receives the claim, or nothing if the message has no usable id.
+ * @param identity Undefined if the message has no usable id.
+ * @param work Receives the claim, or nothing if the message has no identity.
  * @param middleware The calling middleware, if any. Unless user code wraps that middleware, the
  *   message frees its handler slot while the mark is being written.
  * @throws {ClaimedError} if another delivery of the message holds the claim.
  * @throws {DependencyError} if the store fails or times out on the claim.
- * @throws whatever `work` throws.
+ * @throws {NonRetriableError} if another consumer has marked the id, or if `work` throws after its
+ *   transaction has committed this claim's mark.
+ * @throws whatever else `work` throws.
  */
 export async function runWithClaim(
   store: ClaimingStore,
   options: ResolvedIdempotentOptions,
   ctx: HandlerContext,
+  identity: Identity | undefined,
   work: (claim?: Claim) => Promise<void>,
   middleware?: Middleware,
 ): Promise<void> {
-  if (!isUsableId(ctx.messageId)) return await work();
-  const id = keyOfMessage(ctx.messageId, ctx.envelope?.meta);
+  if (identity === undefined) return await work();
+  const { id, consumer } = identity;
   const { ttlMs, leaseMs, deferMs, onDuplicate, onStoreError } = options;
-  const claim: Claim = { store, id, token: uuid(), ttlMs, leaseMs, isMarked: false };
+  const claim: Claim = { store, id, consumer, token: uuid(), ttlMs, leaseMs, isMarked: false };
   const delivery = deliveryOf(ctx);
   // A message may free its slot before its mark is written. The next message in that slot may be a
   // duplicate, whose claim must not overtake the mark.
   if (options.marksInFlight.has(id)) await options.marksInFlight.get(id);
   const claimResult = await acquireClaim(claim, options, delivery ?? ctx);
   if (claimResult.kind === "done") {
+    assertSameConsumer(ctx, identity, claimResult.consumer);
     orUndefined(() => catchRejection("onDuplicate", onDuplicate(ctx)));
     return;
   }
@@ -128,7 +133,7 @@ export async function runWithClaim(
   const writeMark = async (): Promise<void> => {
     // The handler's effects have happened, so a store error must no longer fail the message.
     if (!claim.isMarked) {
-      const markWrite = tryStoreCall(() => store.remember(id, ttlMs));
+      const markWrite = tryStoreCall(() => store.remember(id, ttlMs, consumer));
       options.marksInFlight.set(id, markWrite);
       if (middleware && isWorkerContext(ctx)) ctx.leaveSlot(middleware);
       await markWrite;
@@ -145,6 +150,8 @@ export async function runWithClaim(
     hasWorkReturned = true;
     // `reason` is set if the handler was aborted, in which case it may have skipped some work.
     if (isWorkerContext(ctx) && ctx["~run"].reason) {
+      // User code has swallowed a transaction's abort. A mark would make the retry skip its writes.
+      if (!claim.isMarked && ctx["~run"].unfinishedTransactions > 0) throw ctx["~run"].reason;
       if (!claim.isMarked) warnOfIgnoredAbort(ctx);
       else if (!claim.wasAbortedInCommit) warnOfFailureAfterMark(ctx);
     }
@@ -153,9 +160,9 @@ export async function runWithClaim(
       ctx.beforeMark(middleware);
     if (writeBeforeMark) lateMark = (await writeBeforeMark)?.later;
   } catch (error) {
-    if (claim.isMarked && !hasWorkReturned) warnOfFailureAfterMark(ctx);
+    const failure = claim.isMarked && !hasWorkReturned ? failureAfterMark(ctx, error) : error;
     if (!await release()) recordUnreleasedClaim(claim, delivery ?? ctx);
-    throw error;
+    throw failure;
   } finally {
     if (lateMark === undefined) stopExtending.resolve();
     if (delivery) heldClaims.set(delivery, heldClaims.get(delivery)!.filter((c) => c !== claim));
@@ -163,6 +170,31 @@ export async function runWithClaim(
   if (lateMark === undefined) return await pauseTimeoutDuring(ctx, writeMark());
   // Keep extending the claim until `lateMark` resolves, then mark in this async context.
   void lateMark.then((isDue) => (stopExtending.resolve(), isDue ? writeMark() : void release()));
+}
+
+/**
+ * Returns the error for a handler that threw after its transaction had committed the plugin's mark.
+ * A retry would be skipped as a duplicate, so only a dead letter keeps the unfinished work.
+ */
+function failureAfterMark(ctx: HandlerContext, cause: unknown): unknown {
+  if (isWorkerContext(ctx)) {
+    const run = ctx["~run"];
+    // The worker has already decided what happens to an aborted run's message.
+    if (run.reason) {
+      warnOfFailureAfterMark(ctx);
+      return cause;
+    }
+    // A rerun, which a later transaction's conflict requests, would be skipped too.
+    run.rerun = undefined;
+  }
+  if (codeOf(cause) === "non_retriable") return cause;
+  return new NonRetriableError(
+    `Cannot retry message '${ctx.messageId}': it failed after 'withTransaction' had committed ` +
+      "the mark of the 'idempotent' plugin, so a retry would be skipped. To have work after the " +
+      "transaction retried, give the plugin a store with its own 'table'. The failure: " +
+      messageOf(cause),
+    { cause },
+  );
 }
 
 /**

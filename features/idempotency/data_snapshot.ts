@@ -11,6 +11,8 @@ export interface Snapshot {
   readonly isComplete: boolean;
   /** Restores the data in place, so that `ctx.data` is restored too. */
   restore(): void;
+  /** Returns true if `other` equals the data as it was. Class instances must be identical. */
+  matches(other: unknown): boolean;
 }
 
 /**
@@ -38,7 +40,26 @@ export function takeSnapshot(data: unknown): Snapshot {
       Object.defineProperties(value, Object.getOwnPropertyDescriptors(copy));
     }
   };
-  return { isComplete, restore };
+  const matches = (other: unknown): boolean => {
+    // Data may contain cycles, so each pair is compared only once.
+    const compared = new Map<object, unknown>();
+    const isEqual = (value: unknown, candidate: unknown): boolean => {
+      const copy = copies.get(value as object);
+      if (copy === undefined) return Object.is(value, candidate);
+      if (typeof candidate !== "object" || candidate === null) return false;
+      if (Object.getPrototypeOf(value) !== Object.getPrototypeOf(candidate)) return false;
+      if (isDate(candidate)) return Object.is(dateTimes.get(value as Date), candidate.getTime());
+      if (compared.get(copy) === candidate) return true;
+      compared.set(copy, candidate);
+      const entries = Object.entries(copy);
+      return entries.length === Object.keys(candidate).length &&
+        entries.every(([name, member]) =>
+          name in candidate && isEqual(member, Reflect.get(candidate, name))
+        );
+    };
+    return isEqual(data, other);
+  };
+  return { isComplete, restore, matches };
 }
 
 function isRestorable(value: object): boolean {

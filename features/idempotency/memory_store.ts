@@ -7,7 +7,7 @@
 
 import { type Clock, systemClock } from "../../core/clock.ts";
 import { checkOptions, integer, refuseOption } from "../../internal/util/option_checks.ts";
-import type { ClaimingStore, ClaimResult } from "./store.ts";
+import { type ClaimingStore, type ClaimResult, doneBy } from "./store.ts";
 import { EXACT, idOfVersion, versionedStores } from "./versions.ts";
 
 /** Options of {@linkcode InMemoryStore}. */
@@ -29,6 +29,8 @@ export interface InMemoryStoreOptions {
 /** A claim if it has a token, and otherwise a mark. */
 interface Entry {
   readonly token?: string;
+  /** The consumer that a mark names, if any. */
+  readonly consumer?: number | undefined;
   /** The expiry time on `Clock.elapsed`; Infinity means never. */
   readonly untilMs: number;
 }
@@ -103,8 +105,8 @@ export class InMemoryStore implements ClaimingStore {
   }
 
   /** {@inheritDoc Store.remember} */
-  remember(id: string, ttlMs: number = 0): void {
-    this.#put(id, { untilMs: ttlMs > 0 ? this.#clock.elapsed() + ttlMs : Infinity });
+  remember(id: string, ttlMs: number = 0, consumer?: number): void {
+    this.#put(id, { consumer, untilMs: ttlMs > 0 ? this.#clock.elapsed() + ttlMs : Infinity });
   }
 
   /** {@inheritDoc Store.forget} */
@@ -119,7 +121,7 @@ export class InMemoryStore implements ClaimingStore {
       this.#put(id, { token, untilMs: this.#clock.elapsed() + leaseMs });
       return { kind: "claimed" };
     }
-    if (entry.token === undefined) return { kind: "done" };
+    if (entry.token === undefined) return doneBy(entry.consumer);
     return { kind: "inProgress", forMs: entry.untilMs - this.#clock.elapsed() };
   }
 

@@ -20,6 +20,16 @@ import { createWait, type Wait } from "./waits.ts";
 /** Options of {@linkcode idempotent} and {@linkcode withTransaction}. */
 export interface IdempotentOptions {
   /**
+   * Returns the key that replaces the message's id. Messages with the same key are duplicates,
+   * whatever their URN, queue or consumer group. A blank key fails the message.
+   *
+   * Without this option, a message is dead-lettered if its id was handled for another URN, queue or
+   * consumer group.
+   *
+   * @default {not set}
+   */
+  readonly key?: (ctx: HandlerContext) => string;
+  /**
    * How long a handled message is remembered, in milliseconds; 0 means forever. A duplicate that
    * arrives later is handled again, so choose more than a message can wait on any queue, including
    * the dead-letter queue.
@@ -71,7 +81,8 @@ export interface IdempotentOptions {
 }
 
 /** The options with defaults applied, plus state shared by the messages that use those options. */
-export type ResolvedIdempotentOptions = Required<Omit<IdempotentOptions, "clock">> & {
+export type ResolvedIdempotentOptions = Required<Omit<IdempotentOptions, "clock" | "key">> & {
+  readonly key?: IdempotentOptions["key"];
   readonly wait: Wait;
   /** Returns the monotonic time, or always 0 if the clock has only `sleep`. */
   readonly elapsed: () => number;
@@ -98,6 +109,7 @@ function durationOfAtLeast(minMs: number): OptionCheck {
  */
 export function resolveOptions(options: IdempotentOptions): ResolvedIdempotentOptions {
   const { clock = systemClock, ...overrides } = checkOptions(options, {
+    key: callable,
     ttlMs: durationOfAtLeast(0),
     leaseMs: durationOfAtLeast(MIN_LEASE_MS),
     deferMs: durationOfAtLeast(1),

@@ -7,6 +7,7 @@
 import { markBuiltInMiddleware, type Middleware, type Plugin } from "../../runtime/api/plugin.ts";
 import { repeatCheck } from "../../runtime/api/repeated_plugins.ts";
 import { runWithClaim } from "./claims.ts";
+import { identify } from "./identity.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
 import { watchRepeat } from "./repeat_watcher.ts";
 import type { ClaimingStore } from "./store.ts";
@@ -23,8 +24,10 @@ export const CLAIMING_STORE_METHODS: readonly string[] = [
 
 /**
  * Creates a plugin for `bq.use` that skips duplicates. When a handler returns, it stores the
- * message's `meta.id`, and later messages with that id are acknowledged without a run. Give each
- * service its own store, or a service will skip the messages that another has handled.
+ * message's `meta.id`, and later messages with that id are acknowledged without a run.
+ *
+ * If the id was handled for another URN, queue or consumer group, the message is dead-lettered.
+ * Give each service its own store, or say what a duplicate is with the option `key`.
  *
  * If a worker dies before the id is stored, the message runs again. {@linkcode withTransaction}
  * makes that safe for writes to a database. A handler that returns has succeeded, even after
@@ -40,7 +43,7 @@ export const CLAIMING_STORE_METHODS: readonly string[] = [
  * count a delivery for the waiting duplicate too.
  *
  * @param store Records which messages are being handled (claims) and have been handled (marks).
- * @param options Durations and hooks.
+ * @param options The key, durations and hooks.
  * @returns The plugin. Register it after tracing, and before plugins that do expensive work.
  * @throws {BabelQueueError} `invalid_option` if the store or an option is invalid.
  *
@@ -68,9 +71,14 @@ export const CLAIMING_STORE_METHODS: readonly string[] = [
 export function idempotent(store: ClaimingStore, options: IdempotentOptions = {}): Plugin {
   checkStore(store, CLAIMING_STORE_METHODS);
   const settings = resolveOptions(options);
-  const handle: Middleware = markBuiltInMiddleware((ctx, next) =>
-    runWithClaim(store, settings, ctx, () => next(), handle)
-  );
+  const handle: Middleware = markBuiltInMiddleware((ctx, next) => {
+    try {
+      return runWithClaim(store, settings, ctx, identify(ctx, settings.key), () => next(), handle);
+    } catch (error) {
+      // The option `key` has failed, and a middleware reports a failure by rejecting.
+      return Promise.reject(error);
+    }
+  });
   return {
     name: "idempotency",
     handle,

@@ -1,7 +1,7 @@
 /**
  * The Lua scripts with which `redisStore` writes claims and marks, and the batching of those writes
  * into one script call. A key holds `claim:<token>` while its message is being handled (a _claim_),
- * and `1` afterwards (a _mark_).
+ * and afterwards a _mark_: the nine-digit number of its consumer, or `1` if it names none.
  *
  * @module
  */
@@ -12,6 +12,11 @@ import { parseInteger, type RedisCommand } from "./redis_client.ts";
 
 /** Precedes the token in a claim's value, so that a claim cannot be mistaken for a mark. */
 export const CLAIM_PREFIX = "claim:";
+
+/** Returns the value of a mark. */
+export function markValue(consumer: number | undefined): string {
+  return String(consumer ?? 1);
+}
 
 /**
  * A Lua function that sets a key even if the server has reached `maxmemory`, and returns true in
@@ -37,14 +42,15 @@ local function claim(key, value, ms)
   if not held or held == value then
     return set(key, value, 'PX', ms) and ${WRITTEN_WHILE_FULL} or -2
   end
+  if #held == 9 and string.find(held, '^[1-9]%d+$') then return -tonumber(held) end
   if string.sub(held, 1, ${CLAIM_PREFIX.length}) ~= '${CLAIM_PREFIX}' then return -1 end
   return math.max(0, redis.call('PTTL', key))
 end`;
 
 /**
  * Claims an id. KEYS: the id's key. ARGV: the claim's value, the lease in ms.
- * Returns -2 or `WRITTEN_WHILE_FULL` if it got the claim, -1 if the id is marked, and otherwise the
- * milliseconds until the existing claim expires.
+ * Returns -2 or `WRITTEN_WHILE_FULL` if it got the claim, the negated consumer if the id is marked
+ * (-1 if the mark names none), and otherwise the milliseconds until the existing claim expires.
  */
 export const CLAIM_SCRIPT: string = `${CLAIM_FUNCTION}
 return claim(KEYS[1], ARGV[1], ARGV[2])`;
@@ -58,7 +64,7 @@ const WRITE_FAILED = -3;
  */
 const BATCH_SCRIPT = `${CLAIM_FUNCTION}
 local function write(key, value, ms)
-  if value ~= '1' then return claim(key, value, ms) end
+  if string.sub(value, 1, ${CLAIM_PREFIX.length}) == '${CLAIM_PREFIX}' then return claim(key, value, ms) end
   if ms == '' then return set(key, value) and ${WRITTEN_WHILE_FULL} or -1 end
   return set(key, value, 'PX', ms) and ${WRITTEN_WHILE_FULL} or -1
 end
@@ -127,8 +133,8 @@ export class RedisBatches {
   }
 
   async #writeBatch(writes: readonly Write[]): Promise<(number | undefined)[]> {
-    const args = writes.flatMap(({ token, ms }) => [
-      token === null ? "1" : CLAIM_PREFIX + token,
+    const args = writes.flatMap(({ token, consumer, ms }) => [
+      token === null ? markValue(consumer) : CLAIM_PREFIX + token,
       ms === null ? "" : String(Math.ceil(ms)),
     ]);
     try {

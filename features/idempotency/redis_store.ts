@@ -13,6 +13,7 @@ import { FullServerWarning } from "./full_server.ts";
 import {
   CLAIM_PREFIX,
   CLAIM_SCRIPT,
+  markValue,
   RedisBatches,
   SET_FUNCTION,
   WRITTEN_WHILE_FULL,
@@ -23,7 +24,7 @@ import {
   parseInteger,
   type RedisStoreClient,
 } from "./redis_client.ts";
-import { type ClaimingStore, type ClaimResult, storedId } from "./store.ts";
+import { type ClaimingStore, type ClaimResult, doneBy, storedId } from "./store.ts";
 import { EXACT, idOfVersion, versionedStores } from "./versions.ts";
 
 /** Options of {@linkcode redisStore}. */
@@ -56,9 +57,9 @@ const RELEASE_SCRIPT = `
 if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end
 return redis.call('DEL', KEYS[1])`;
 
-/** Writes a mark even if the server is full. ARGV: the options for `SET`. Returns 1. */
+/** Writes a mark even if the server is full. ARGV: the value and options for `SET`. Returns 1. */
 const MARK_SCRIPT = `${SET_FUNCTION}
-set(KEYS[1], '1', unpack(ARGV))
+set(KEYS[1], unpack(ARGV))
 return 1`;
 
 /**
@@ -84,9 +85,9 @@ if ttl > 0 and left ~= -1 then redis.call('PEXPIRE', KEYS[1], math.max(left, ttl
 return 1`;
 
 /**
- * Stores the ids of handled messages in Redis, one key each. A mark has the Go SDK's format:
- * `bq:idemp:<id>` holds `1`. While a message is being handled, the key holds a claim's token
- * instead, so do not share the store with another service or SDK.
+ * Stores the ids of handled messages in Redis, one key each. As in the Go SDK, the key is
+ * `bq:idemp:<id>`. It holds a number that identifies the consumer, or a claim's token while the
+ * message is being handled, so do not share the store with another SDK.
  *
  * @param client The client, or a function that sends a command. The store never closes it.
  * @param options How keys are named.
@@ -133,18 +134,18 @@ export function redisStore(
       }
       return false;
     },
-    async remember(id, ttlMs = 0) {
+    async remember(id, ttlMs = 0, consumer) {
       const key = await toKey(id);
       const expiryArgs = ttlMs > 0 ? ["PX", formatMs(ttlMs)] : [];
       const ms = ttlMs > 0 ? ttlMs : null;
-      const reply = batches.add && await batches.add({ key, token: null, ms });
+      const reply = batches.add && await batches.add({ key, token: null, consumer, ms });
       if (reply === WRITTEN_WHILE_FULL) fullServerWarning.recordFullServer();
       if (reply === undefined) {
         // No batch wrote the mark. Use a plain SET, and the script only if the server is full.
-        await send(["SET", key, "1", ...expiryArgs], key).catch((error) => {
+        await send(["SET", key, markValue(consumer), ...expiryArgs], key).catch((error) => {
           if (!/\bOOM /.test(messageOf(error))) throw error;
           fullServerWarning.recordFullServer();
-          return runScript(MARK_SCRIPT, id, ...expiryArgs);
+          return runScript(MARK_SCRIPT, id, markValue(consumer), ...expiryArgs);
         });
         await batches.recordMark(key);
       }
@@ -170,11 +171,12 @@ export function redisStore(
       const reply =
         (batches.add && await batches.add({ key: await toKey(id), token, ms: leaseMs })) ??
           await runScript(CLAIM_SCRIPT, id, CLAIM_PREFIX + token, formatMs(leaseMs));
-      // -2 means claimed, -1 already marked, and 0 or more is the time left on another's claim.
+      // `CLAIM_SCRIPT` describes the replies.
       if (reply === -2 || reply === WRITTEN_WHILE_FULL) {
         return fullServerWarning.claimed(reply === WRITTEN_WHILE_FULL);
       }
-      return reply === -1 ? { kind: "done" } : { kind: "inProgress", forMs: reply };
+      if (reply >= 0) return { kind: "inProgress", forMs: reply };
+      return doneBy(reply === -1 ? undefined : -reply);
     },
     extend: async (id, token, leaseMs) =>
       await runScript(EXTEND_SCRIPT, id, CLAIM_PREFIX + token, formatMs(leaseMs)) === 1,

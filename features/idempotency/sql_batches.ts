@@ -10,7 +10,7 @@ import { sqlCodeOf } from "../../internal/util/sql_errors.ts";
 import { hasOneDatabase, type SqlRunner, type SqlValue } from "../../internal/sql/executor.ts";
 import { queryStoreRows } from "../../internal/sql/names.ts";
 import { type Batcher, createBatcher, type Write } from "./batches.ts";
-import type { Statements } from "./sql_text.ts";
+import { markOwner, type Statements } from "./sql_text.ts";
 
 /** The errors that PostgreSQL gives a batch if the id column is not text, for example `uuid`. */
 const TYPE_MISMATCH_CODES: ReadonlySet<unknown> = new Set(["42804", "42883"]);
@@ -89,7 +89,7 @@ export class SqlBatches {
     return writes.map(({ key }) => unlockedKeys.has(key));
   }
 
-  /** Runs a query, and maps each row's id to its _owner_: the claim's token, or null for a mark. */
+  /** Runs a query, and maps each row's id to its _owner_: the value of its `claimed_by`. */
   async #queryOwners(sql: string, values: readonly SqlValue[]): Promise<Map<string, unknown>> {
     const rows = await queryStoreRows(this.#db, sql, values);
     return new Map(rows.map((row) => [keyOfRow(row), row["claimed_by"]]));
@@ -97,7 +97,8 @@ export class SqlBatches {
 
   #toParameters(writes: readonly Write[]): SqlValue[] {
     // All workers lock rows in the same order, to avoid deadlocks between batches.
-    const sortedWrites = writes.toSorted((a, b) => a.key < b.key ? -1 : 1);
+    const sortedWrites = writes.toSorted((a, b) => a.key < b.key ? -1 : 1)
+      .map(({ key, ms, token, consumer }) => ({ key, ms, token: token ?? markOwner(consumer) }));
     if (this.#db.dialect === "postgres") return [sortedWrites.length, JSON.stringify(sortedWrites)];
     return padToPowerOfTwo(sortedWrites).flatMap(({ key, ms, token }) => [key, ms, token]);
   }

@@ -32,11 +32,19 @@ import { migrate } from "./sql_migration.ts";
 import {
   buildStatements,
   LEASE_PREFIX,
+  MARK_PREFIX,
+  markOwner,
   MAX_ID_BYTES,
   PURGE_ROWS,
   type Statements,
 } from "./sql_text.ts";
-import { type ClaimingStore, type ClaimResult, type MaybePromise, storedId } from "./store.ts";
+import {
+  type ClaimingStore,
+  type ClaimResult,
+  doneBy,
+  type MaybePromise,
+  storedId,
+} from "./store.ts";
 import { EXACT, idOfVersion, versionedStores } from "./versions.ts";
 
 /** Options of {@linkcode sqlStore}. */
@@ -100,6 +108,7 @@ export interface SqlStore<Client = unknown> extends ClaimingStore {
    * @param id The message's `meta.id`.
    * @param token The claim's token.
    * @param ttlMs How long the mark is kept, in milliseconds; 0 means forever.
+   * @param consumer As for {@linkcode Store.remember}.
    * @returns True if the claim was still valid. Otherwise another delivery has claimed the message,
    *   so roll back.
    * @throws {BabelQueueError} `invalid_option` if `tx` is neither a transaction nor a runner.
@@ -109,6 +118,7 @@ export interface SqlStore<Client = unknown> extends ClaimingStore {
     id: string,
     token: string,
     ttlMs: number,
+    consumer?: number,
   ): Promise<boolean>;
 }
 
@@ -119,8 +129,8 @@ const MAX_CLAIM_TRIES = 5;
 
 /**
  * Stores the ids of handled messages in a table, which `migrate()` creates. It is the Go SDK's
- * table, with one more column for claims. Give each service its own table, or a service will skip
- * the messages that another has handled.
+ * table, with one more column for claims. Services that handle the same messages each need their
+ * own table.
  *
  * `migrate()` adds that column, `claimed_by`, to a table that the Go SDK created. PostgreSQL folds
  * the table and schema names to lower case. If an id does not fit its column, the message fails.
@@ -149,6 +159,12 @@ export function sqlStore<Client>(
   return new TableStore(executor, checkStoreTable(executor, options, DEFAULT_TABLE));
 }
 
+/** Returns true if two stores are known to keep their marks in one table. */
+export function isSameTable(store: SqlStore, other: SqlStore): boolean {
+  return store === other ||
+    (store instanceof TableStore && other instanceof TableStore && store.hasTableOf(other));
+}
+
 class TableStore<Client> implements SqlStore<Client> {
   readonly executor: SqlExecutor<Client>;
   /** The executor, wrapped so that it retries a statement after a conflict, such as a deadlock. */
@@ -168,6 +184,12 @@ class TableStore<Client> implements SqlStore<Client> {
     versionedStores.add(this);
   }
 
+  hasTableOf(other: TableStore<unknown>): boolean {
+    const { table, schema } = other.#tableName;
+    return this.executor === other.executor && this.#tableName.table === table &&
+      this.#tableName.schema === schema;
+  }
+
   async migrate(): Promise<void> {
     await migrate(this.executor, this.#tableName);
   }
@@ -180,11 +202,11 @@ class TableStore<Client> implements SqlStore<Client> {
     return false;
   }
 
-  async remember(id: string, ttlMs: number = 0): Promise<void> {
+  async remember(id: string, ttlMs: number = 0, consumer?: number): Promise<void> {
     const hasTtl = ttlMs > 0;
     const key = await toRowKey(id);
-    if (await this.#batches.mark({ key, token: null, ms: hasTtl ? ttlMs : null })) return;
-    const values = hasTtl ? [key, ttlMs] : [key];
+    if (await this.#batches.mark({ key, token: null, consumer, ms: hasTtl ? ttlMs : null })) return;
+    const values = [key, ...(hasTtl ? [ttlMs] : []), markOwner(consumer)];
     await this.#db.execute(this.#sql.remember(hasTtl), values);
   }
 
@@ -224,7 +246,7 @@ class TableStore<Client> implements SqlStore<Client> {
         // would otherwise seem to be claimed. Null means no expiry, or no separate lease row.
         if (rowLeftMs === undefined) throw missingColumnError(row);
         const forMs = Math.max(Number(rowLeftMs ?? Infinity), Number(leaseLeftMs ?? 0));
-        if (forMs > 0) return owner === null ? { kind: "done" } : { kind: "inProgress", forMs };
+        if (forMs > 0) return toClaimResult(owner, forMs);
         await this.#deleteExpired([key]);
       }
       // The row had expired, or was deleted between the INSERT and the SELECT.
@@ -270,9 +292,10 @@ class TableStore<Client> implements SqlStore<Client> {
     id: string,
     token: string,
     ttlMs: number,
+    consumer?: number,
   ): Promise<boolean> {
     const hasTtl = ttlMs > 0;
-    const values = [...(hasTtl ? [ttlMs] : []), await toRowKey(id), token];
+    const values = [markOwner(consumer), ...(hasTtl ? [ttlMs] : []), await toRowKey(id), token];
     const action = `mark message '${id}'`;
     if (typeof tx?.execute !== "function") {
       refuseTransaction(action, "the given transaction has no execute() method");
@@ -290,6 +313,14 @@ class TableStore<Client> implements SqlStore<Client> {
     }
     return Number(updatedRows) > 0;
   }
+}
+
+/** Interprets the `claimed_by` of an unexpired row that is not the caller's claim. */
+function toClaimResult(owner: unknown, forMs: number): ClaimResult {
+  if (owner === null) return doneBy(undefined);
+  const text = String(owner);
+  if (!text.startsWith(MARK_PREFIX)) return { kind: "inProgress", forMs };
+  return doneBy(Number(text.slice(MARK_PREFIX.length)));
 }
 
 function toRowKey(id: string): Promise<string> {

@@ -2,7 +2,8 @@
  * The statements of the SQL idempotency store, in three dialects. The table has three kinds of row:
  *
  * - A _claim_ locks a message id while its handler runs. `claimed_by` holds the claim's token.
- * - A _mark_ records that the message was handled. `claimed_by` is NULL.
+ * - A _mark_ records that the message was handled. `claimed_by` is `done:<consumer>`, or NULL if
+ *   the mark names no consumer.
  * - A _lease row_ extends a claim without changing the claim's row, which a transaction may be
  *   about to mark. Its id is `LEASE_PREFIX` followed by the token.
  *
@@ -20,6 +21,14 @@ export const MAX_ID_BYTES = 255;
 
 /** Precedes the claim's token in the id of a lease row. */
 export const LEASE_PREFIX = "bq:lease:";
+
+/** Precedes the consumer in the `claimed_by` of a mark. */
+export const MARK_PREFIX = "done:";
+
+/** Returns the `claimed_by` of a mark. */
+export function markOwner(consumer: number | undefined): string | null {
+  return consumer === undefined ? null : MARK_PREFIX + consumer;
+}
 
 /** Maximum number of rows that one statement of a purge deletes. */
 export const PURGE_ROWS = 500;
@@ -75,9 +84,9 @@ export interface Statements {
   readonly readRow: string;
   /** Returns a row if the id has an unexpired mark. Values: id. */
   readonly seen: string;
-  /** Writes a mark, replacing any existing row. Values: id, TTL (if any). */
+  /** Writes a mark, replacing any existing row. Values: id, TTL (if any), `markOwner`. */
   remember(hasTtl: boolean): string;
-  /** Turns a claim into a mark. Values: TTL (if any), id, token. */
+  /** Turns a claim into a mark. Values: `markOwner`, TTL (if any), id, token. */
   complete(hasTtl: boolean): string;
   /** Extends a claim in its own row. Values: lease in ms, id, token. */
   readonly extend: string;
@@ -143,10 +152,11 @@ export function buildStatements(name: TableName, dialect: SqlDialect): Statement
       `SELECT claimed_by, ${left("c.expires_at")} AS left_ms, ${left(leaseExpiry)} AS lease_ms ` +
       `FROM ${table} c WHERE message_id = ?`,
     seen: `SELECT 1 AS found FROM ${table} ` +
-      `WHERE message_id = ? AND claimed_by IS NULL AND (expires_at IS NULL OR expires_at > ${now})`,
-    remember: (hasTtl) => insert(expiry(hasTtl), "NULL") + overwriteClause(dialect),
+      `WHERE message_id = ? AND (claimed_by IS NULL OR claimed_by LIKE '${MARK_PREFIX}%') ` +
+      `AND (expires_at IS NULL OR expires_at > ${now})`,
+    remember: (hasTtl) => insert(expiry(hasTtl), "?") + overwriteClause(dialect),
     complete: (ttl) =>
-      `UPDATE ${table} SET claimed_by = NULL, created_at = ${now}, expires_at = ${expiry(ttl)} ` +
+      `UPDATE ${table} SET claimed_by = ?, created_at = ${now}, expires_at = ${expiry(ttl)} ` +
       "WHERE message_id = ? AND claimed_by = ?",
     extend: `UPDATE ${table} SET expires_at = ${fromNow} WHERE message_id = ? AND claimed_by = ?`,
     writeLeaseRow: insert(fromNow, "?") + overwriteClause(dialect),

@@ -28,8 +28,11 @@ export interface Store {
    *
    * @param id The message's `meta.id`.
    * @param ttlMs How long the mark is kept, in milliseconds; 0 or undefined means forever.
+   * @param consumer A nine-digit number that identifies the URN, queue and consumer group that
+   *   handled the message. Keep it with the mark, and return it from `claim`. A mark without one
+   *   counts for every consumer.
    */
-  remember(id: string, ttlMs?: number): MaybePromise<void>;
+  remember(id: string, ttlMs?: number, consumer?: number): MaybePromise<void>;
   /**
    * Removes the mark and the claim, so that the next delivery is handled. In the built-in stores,
    * this also covers the versions of a cancelable message or a job, but on Redis only the last 100.
@@ -44,8 +47,8 @@ export interface Store {
 export type ClaimResult =
   /** The caller holds the claim until its lease expires. */
   | { readonly kind: "claimed" }
-  /** The message has already been handled. */
-  | { readonly kind: "done" }
+  /** The message has already been handled, by `consumer` if its mark names one. */
+  | { readonly kind: "done"; readonly consumer?: number }
   /** Another delivery holds the claim, which expires in `forMs` unless it is extended. */
   | { readonly kind: "inProgress"; readonly forMs: number };
 
@@ -79,6 +82,11 @@ export interface ClaimingStore extends Store {
    * @param token The claim's token.
    */
   release(id: string, token: string): MaybePromise<void>;
+}
+
+/** Returns the result of a claim that found a mark. */
+export function doneBy(consumer: number | undefined): ClaimResult {
+  return consumer === undefined ? { kind: "done" } : { kind: "done", consumer };
 }
 
 /** Only a string that is not blank can identify a message. Contract: C209. */

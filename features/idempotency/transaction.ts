@@ -24,10 +24,11 @@ import {
 } from "./claims.ts";
 import { runWithConflictRetries } from "./conflicts.ts";
 import { type Snapshot, takeSnapshot } from "./data_snapshot.ts";
+import { identify } from "./identity.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
 import { CLAIMING_STORE_METHODS } from "./plugin.ts";
+import { runOncePerMark } from "./run_transactions.ts";
 import type { SqlStore } from "./sql_store.ts";
-import { isUsableId } from "./store.ts";
 import { warnOfSecondTransaction } from "./warnings.ts";
 
 /**
@@ -37,9 +38,6 @@ import { warnOfSecondTransaction } from "./warnings.ts";
  */
 const MAX_CONNECTION_FAULTS = 3;
 const connectionFaultCounts: WeakMap<object, number> = new WeakMap();
-
-/** For each handler run, the stores in which it has begun a transaction that has not failed. */
-const usedStoresByRun: WeakMap<object, Set<object>> = new WeakMap();
 
 /** Handles one message inside a transaction. Its writes through `tx` commit only once. */
 export type TransactionHandler<Data = JsonObject, Client = unknown, Context = HandlerContext> = (
@@ -54,11 +52,13 @@ export type TransactionHandler<Data = JsonObject, Client = unknown, Context = Ha
  * all, so a message never changes this database twice, even after a crash. Other side effects are
  * not covered.
  *
- * Do not swallow an error from the returned handler, such as a timeout's. The message would count
- * as handled although its writes were rolled back, and {@linkcode idempotent} would mark it.
+ * If you catch an error from the returned handler and return, the message counts as handled
+ * although its writes were rolled back. A rollback by a timeout or a forced stop is still retried.
  *
  * A table holds one mark for each message, so a second transaction needs a store with its own
- * `table`. So does {@linkcode idempotent}, if work after the transaction is to be retried.
+ * `table`, or its own `key`. So does {@linkcode idempotent}, if work after the transaction is to be
+ * retried. Otherwise the second transaction, or a failure of that work, dead-letters the message. A
+ * call that repeats the same handler and data only returns the first call's result.
  *
  * After a serialization failure or a deadlock the handler runs again in a new transaction, without
  * using an attempt, unless 50 tries in a row fail. Under `serializable`, even unrelated messages
@@ -82,7 +82,8 @@ export type TransactionHandler<Data = JsonObject, Client = unknown, Context = Ha
  *
  * @param store The SQL store, whose database runs the transaction.
  * @param handler The handler; `tx.client` is the database client's own transaction object.
- * @param options As for {@linkcode idempotent}; ignored if the plugin holds the claim.
+ * @param options As for {@linkcode idempotent}. If the plugin holds the claim, its options apply
+ *   instead, unless `key` returns another key than the plugin's.
  * @returns The handler for `bq.handle` or `jobs.handle`. It passes on what `handler` returns.
  * @throws {BabelQueueError} `invalid_option` if `store` is not a SQL store or an option is invalid.
  *
@@ -121,44 +122,36 @@ export function withTransaction<
     // After a conflict, a `RerunError` asks the worker to rerun the message with freshly decoded
     // data. User code may have caught that error, and be calling again with the modified data.
     if (isWorkerContext(ctx)) ctx["~run"].throwIfRerunRequested();
-    let result: unknown;
-    let handlerRan = false;
-    const runHandler = async (tx: SqlTransaction<Client>): Promise<void> => {
-      handlerRan = true;
-      result = await handler(data, ctx, tx);
+    const ownIdentity = identify(ctx, settings.key);
+    const heldClaim = findHeldClaim(ctx, store, settings.key && ownIdentity?.id);
+    const snapshot = takeSnapshot(data);
+    const transact = async (): Promise<unknown> => {
+      let result: unknown;
+      let handlerRan = false;
+      const runHandler = async (tx: SqlTransaction<Client>): Promise<void> => {
+        handlerRan = true;
+        result = await handler(data, ctx, tx);
+      };
+      const work = (claim?: Claim): Promise<void> =>
+        runInTransaction(
+          store,
+          ctx,
+          claim,
+          claim?.leaseMs ?? settings.leaseMs,
+          snapshot,
+          runHandler,
+        );
+      await (heldClaim ? work(heldClaim) : runWithClaim(store, settings, ctx, ownIdentity, work));
+      // The handler was skipped as a duplicate, yet this run has itself written a mark, so two
+      // executors may reach one table. A retry is exempt: an earlier attempt may have committed.
+      const isSuspect = !handlerRan && ctx.attempt === 1 && settings.key === undefined;
+      if (isSuspect && isWorkerContext(ctx) && ctx["~run"].hasMark) warnOfSecondTransaction(ctx);
+      return result;
     };
-    const work = (claim?: Claim): Promise<void> =>
-      runInTransaction(
-        store,
-        ctx,
-        claim,
-        claim?.leaseMs ?? settings.leaseMs,
-        takeSnapshot(data),
-        runHandler,
-      );
-    const heldClaim = findHeldClaim(ctx, store);
-    const storesInUse = storesUsedBy(ctx);
-    if (storesInUse.has(store) && isUsableId(ctx.messageId)) warnOfSecondTransaction(ctx);
-    storesInUse.add(store);
-    try {
-      await (heldClaim === undefined ? runWithClaim(store, settings, ctx, work) : work(heldClaim));
-    } catch (error) {
-      storesInUse.delete(store);
-      throw error;
-    }
-    // The handler was skipped as a duplicate, yet this run has itself written a mark, so two store
-    // objects may share one table. A retry is exempt: an earlier attempt may have committed.
-    if (!handlerRan && ctx.attempt === 1 && isWorkerContext(ctx) && ctx["~run"].hasMark) {
-      warnOfSecondTransaction(ctx);
-    }
-    return result;
+    if (!isWorkerContext(ctx)) return await transact();
+    const id = (heldClaim ?? ownIdentity)?.id;
+    return await runOncePerMark(ctx, { store, id, handler, data, snapshot }, transact);
   };
-}
-
-function storesUsedBy(ctx: HandlerContext): Set<object> {
-  const run = isWorkerContext(ctx) ? ctx["~run"] : ctx;
-  if (!usedStoresByRun.has(run)) usedStoresByRun.set(run, new Set());
-  return usedStoresByRun.get(run)!;
 }
 
 /** Runs the handler and writes the mark in one transaction, which `ctx.signal` can abort. */
@@ -193,7 +186,7 @@ async function runInTransaction<Client>(
       signal.throwIfAborted();
       if (claim === undefined) return;
       // Write the mark last, so that its row is locked as briefly as possible.
-      if (!await store.complete(tx, claim.id, claim.token, claim.ttlMs)) {
+      if (!await store.complete(tx, claim.id, claim.token, claim.ttlMs, claim.consumer)) {
         throw lostClaimError(claim.id);
       }
     });

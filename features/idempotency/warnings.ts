@@ -21,16 +21,16 @@ export function warnOfIgnoredAbort(ctx: HandlerContext): void {
   warnOncePerRun(ctx, "abortIgnored", message);
 }
 
-/** Warns that a run failed or was aborted after its transaction had written the plugin's mark. */
+/** Warns that a run was aborted after its transaction had written the plugin's mark. */
 export function warnOfFailureAfterMark(ctx: HandlerContext): void {
-  const message = `Message '${ctx.messageId}' failed after 'withTransaction' had marked it as ` +
+  const message = `Message '${ctx.messageId}' was aborted after 'withTransaction' marked it as ` +
     "handled. The 'idempotent' plugin uses the same mark, so unfinished work after the " +
     "transaction will not be retried. To have such work retried, give the plugin its own store, " +
     "with a different 'table' than the store of 'withTransaction'";
   warnOncePerRun(ctx, "workAfterMark", message);
 }
 
-/** Warns that two transactions for one message share a table, which holds only one mark for it. */
+/** Warns that two stores with different executors seem to share a table, and so share one mark. */
 export function warnOfSecondTransaction(ctx: HandlerContext): void {
   const message = `Message '${ctx.messageId}' reached 'withTransaction' twice, but only one call ` +
     "can commit, because a table marks each message as handled only once. Combine the steps into " +

@@ -5,7 +5,9 @@
  * @module
  */
 
+import { BabelQueueError } from "../../core/errors.ts";
 import { catchRejection, orUndefined } from "../../core/thrown.ts";
+import { isWorkerContext } from "../../runtime/api/context.ts";
 import { tagAsOutage } from "../../runtime/delivery/outage.ts";
 import { isMessageFault } from "./message_faults.ts";
 import { checkStore } from "./options.ts";
@@ -39,7 +41,8 @@ export interface WrapOptions {
  * @param store The store of handled ids.
  * @param handler The handler.
  * @param options How long marks are kept, and a hook for failed writes.
- * @returns A handler that returns undefined for a duplicate, without calling `handler`.
+ * @returns A handler that returns undefined for a duplicate, without calling `handler`. It
+ *   rejects with `invalid_option` if a worker calls it directly, with data instead of an envelope.
  * @throws {BabelQueueError} `invalid_option` if `store` is not a store.
  *
  * @example A handler of envelopes
@@ -61,9 +64,18 @@ export function wrap<E extends { readonly meta?: unknown }, R>(
 ): (envelope: E) => Promise<R | undefined> {
   checkStore(store, ["seen", "remember", "forget"]);
   const { ttlMs = 0, onRememberError } = options;
-  return async (envelope) => {
+  return async (envelope, ...otherArguments: unknown[]) => {
     const id = (envelope?.meta as { readonly id?: unknown } | null | undefined)?.id;
-    if (!isUsableId(id)) return await handler(envelope);
+    if (!isUsableId(id)) {
+      if ([envelope, ...otherArguments].some((value) => isWorkerContext(Object(value)))) {
+        throw new BabelQueueError(
+          "invalid_option",
+          "Cannot deduplicate with 'wrap': it needs an envelope, but a worker passes a message's " +
+            "data and context. Register the plain handler, and add bq.use(idempotent(store))",
+        );
+      }
+      return await handler(envelope);
+    }
     const key = keyOfMessage(id, envelope.meta);
     try {
       if (await isMarked(store, key)) return undefined;

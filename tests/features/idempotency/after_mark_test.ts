@@ -1,9 +1,9 @@
 /**
- * Tests the `workAfterMark` warning (`features/idempotency/transaction.ts` and `warnings.ts`).
+ * Tests work around a transaction (`features/idempotency/run_transactions.ts` and `claims.ts`).
  *
  * `withTransaction` commits a _mark_, the record that a message is done. If the handler has more
- * work to do, the mark can cause that work to be skipped as a duplicate. The fix is a separate
- * table for each step.
+ * work to do, the mark could cause that work to be skipped as a duplicate, so the message is
+ * dead-lettered instead. The fix is a separate table for each step.
  *
  * @module
  * @level short
@@ -12,7 +12,13 @@
 import assert from "node:assert/strict";
 import { DatabaseSync } from "node:sqlite";
 import { BabelQueue, memory } from "@bq/core";
-import { idempotent, sqlStore, withTransaction } from "@bq/core/idempotency";
+import {
+  idempotent,
+  InMemoryStore,
+  type SqlStore,
+  sqlStore,
+  withTransaction,
+} from "@bq/core/idempotency";
 import { sqliteExecutor } from "@bq/core/sql";
 import { recorder } from "@bq/core/testing";
 import { URN } from "../../fixtures/client.ts";
@@ -23,18 +29,18 @@ import { test } from "../../fixtures/harness.ts";
  * name. `pluginStore` is the store of the `idempotent` plugin, if the client has that plugin.
  */
 const HANDLERS = [
-  { steps: ["main", "mail"], pluginStore: "main", losesWork: true },
-  { steps: ["main", "main"], pluginStore: "main", losesWork: true },
-  { steps: ["main", "main"], pluginStore: undefined, losesWork: true },
-  { steps: ["main", "sameTable"], pluginStore: undefined, losesWork: true },
-  { steps: ["main", "mail"], pluginStore: "other", losesWork: false },
-  { steps: ["mail", "main"], pluginStore: "main", losesWork: false },
-  { steps: ["main", "other", "mail"], pluginStore: undefined, losesWork: false },
+  { steps: ["main", "mail"], pluginStore: "main", isDeadLetter: true },
+  { steps: ["main", "main"], pluginStore: "main", isDeadLetter: true },
+  { steps: ["main", "main"], pluginStore: undefined, isDeadLetter: true },
+  { steps: ["main", "sameTable"], pluginStore: undefined, isDeadLetter: true },
+  { steps: ["main", "mail"], pluginStore: "other", isDeadLetter: false },
+  { steps: ["mail", "main"], pluginStore: "main", isDeadLetter: false },
+  { steps: ["main", "other", "mail"], pluginStore: undefined, isDeadLetter: false },
 ] as const;
 
-for (const { steps, pluginStore, losesWork } of HANDLERS) {
+for (const { steps, pluginStore, isDeadLetter } of HANDLERS) {
   const plugin = pluginStore ? `idempotent(${pluginStore})` : "no plugin";
-  const result = losesWork ? "loses its second step, and warns" : "runs each step, with no warning";
+  const result = isDeadLetter ? "is dead-lettered after its first step" : "runs each step";
   test(`with ${plugin}, a handler with the steps [${steps.join(", ")}] ${result}`, async () => {
     const database = new DatabaseSync(":memory:");
     const executor = sqliteExecutor(database);
@@ -60,14 +66,12 @@ for (const { steps, pluginStore, losesWork } of HANDLERS) {
     try {
       await bq.publish(URN, {});
       void bq.run();
-      await seen.waitFor("handled");
+      await seen.waitFor(isDeadLetter ? "deadLettered" : "handled");
 
       const completedSteps = await executor.query("SELECT 1 FROM done");
-      assert.equal(completedSteps.length, losesWork ? 1 : steps.length);
-      assert.deepEqual(
-        seen.of("warning").map(({ code }) => code),
-        losesWork ? ["workAfterMark"] : [],
-      );
+      assert.equal(completedSteps.length, isDeadLetter ? 1 : steps.length);
+      assert.equal((await bq.size("default.dlq")).ready, isDeadLetter ? 1 : 0);
+      assert.deepEqual(seen.of("warning").map(({ code }) => code), []);
     } finally {
       await bq.close();
       database.close();
@@ -106,3 +110,99 @@ test("a handler that calls withTransaction again after a rollback gets no warnin
     database.close();
   }
 });
+
+interface Fixture {
+  readonly bq: BabelQueue;
+  readonly store: SqlStore;
+  readonly seen: ReturnType<typeof recorder>;
+  /** Returns the steps that have been committed to the table `done`. */
+  steps(): unknown[];
+}
+
+function testSteps(
+  title: string,
+  run: (fixture: Fixture) => Promise<void>,
+  options: { handlerTimeoutMs?: number } = {},
+): void {
+  test(title, async () => {
+    const database = new DatabaseSync(":memory:");
+    database.exec("CREATE TABLE done (step TEXT)");
+    const store = sqlStore(sqliteExecutor(database));
+    await store.migrate();
+    const seen = recorder();
+    const bq = new BabelQueue(memory(), { deadLetter: true, onEvent: seen, ...options });
+    const steps = () => database.prepare("SELECT step FROM done").all().map((row) => row["step"]);
+    try {
+      await run({ bq, store, seen, steps });
+    } finally {
+      await bq.close();
+      database.close();
+    }
+  });
+}
+
+for (const hasPlugin of [false, true]) {
+  for (
+    const { second, deadLettered } of [
+      { second: "a", deadLettered: 0 },
+      { second: "b", deadLettered: 1 },
+    ]
+  ) {
+    const result = deadLettered ? "other data is dead-lettered" : "equal data commits once";
+    testSteps(
+      `${hasPlugin ? "with" : "without"} the plugin, a step repeated with ${result}`,
+      async ({ bq, store, steps }) => {
+        const step = withTransaction<{ item: { name: string } }>(
+          store,
+          ({ item }, _ctx, tx) => tx.execute("INSERT INTO done VALUES (?)", [item.name]),
+        );
+        if (hasPlugin) bq.use(idempotent(store));
+        bq.handle(URN, async (_, ctx) => {
+          // Both calls get the same inner object, so only its contents tell them apart.
+          const item = { name: "a" };
+          await step({ item }, ctx);
+          item.name = second;
+          await step({ item }, ctx);
+        });
+        await bq.publish(URN, {});
+        assert.equal((await bq.consume({ waitMs: 0 })).deadLettered, deadLettered);
+        assert.deepEqual(steps(), ["a"]);
+      },
+    );
+  }
+}
+
+testSteps(
+  "steps with their own keys share a table with each other and the plugin",
+  async ({ bq, store, steps }) => {
+    bq.use(idempotent(store)).handle(URN, async (data, ctx) => {
+      for (const name of ["a", "b"]) {
+        await withTransaction(
+          store,
+          (_data, _ctx, tx) => tx.execute("INSERT INTO done VALUES (?)", [name]),
+          { key: ({ messageId }) => `${name} ${messageId}` },
+        )(data, ctx);
+      }
+    });
+    await bq.publish(URN, {});
+    assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
+    assert.deepEqual(steps(), ["a", "b"]);
+  },
+);
+
+testSteps(
+  "a transaction that a timeout rolled back is retried, even if its error is swallowed",
+  async ({ bq, store, seen, steps }) => {
+    const step = withTransaction(store, async (_data, { attempt, signal }, tx) => {
+      await tx.execute("INSERT INTO done VALUES ('a')");
+      if (attempt === 1) await new Promise((resolve) => signal.addEventListener("abort", resolve));
+    }, { deferMs: 10 });
+    bq.use(idempotent(new InMemoryStore(), { deferMs: 10 }));
+    bq.handle(URN, (data, ctx) => Promise.allSettled([step(data, ctx)]));
+    await bq.publish(URN, {});
+    void bq.run();
+    await seen.waitFor("handled");
+    assert.deepEqual(steps(), ["a"]);
+  },
+  { handlerTimeoutMs: 500 },
+);

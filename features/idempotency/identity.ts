@@ -1,0 +1,81 @@
+/**
+ * Decides what counts as a duplicate: the key under which a message is claimed and marked, and the
+ * _consumer_ that the mark names.
+ *
+ * One id can reach different work: another handler, a copy on another queue, or another consumer
+ * group. Skipping such a message would lose that work. Running it could repeat work, as after a
+ * queue has been renamed. Only the user knows which is right, so the message is dead-lettered
+ * unless the option `key` decides.
+ *
+ * @module
+ */
+
+import { BabelQueueError, NonRetriableError } from "../../core/errors.ts";
+import { type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
+import type { IdempotentOptions } from "./options.ts";
+import { isUsableId, keyOfMessage } from "./store.ts";
+
+/** How a store identifies one message. */
+export interface Identity {
+  /** The key of its claim and its mark. */
+  readonly id: string;
+  /** Undefined with the option `key`, whose marks count for every consumer. */
+  readonly consumer?: number | undefined;
+}
+
+/**
+ * Returns a message's identity, or undefined if it has no usable id and so always runs.
+ *
+ * @throws {BabelQueueError} `invalid_option` if `key` returns a blank string or no string.
+ */
+export function identify(ctx: HandlerContext, key: IdempotentOptions["key"]): Identity | undefined {
+  if (key === undefined) {
+    if (!isUsableId(ctx.messageId)) return undefined;
+    return { id: keyOfMessage(ctx.messageId, ctx.envelope?.meta), consumer: consumerOf(ctx) };
+  }
+  const userKey: unknown = key(ctx);
+  if (isUsableId(userKey)) return { id: keyOfMessage(userKey, ctx.envelope?.meta) };
+  throw new BabelQueueError(
+    "invalid_option",
+    `Cannot deduplicate message '${ctx.messageId}': the option 'key' returned ` +
+      `${describeUnusableKey(userKey)}; return a string that is not blank`,
+  );
+}
+
+/** Names only the kind of value, because the value may be personal data. */
+function describeUnusableKey(key: unknown): string {
+  if (key === undefined || key === null) return String(key);
+  if (key instanceof Promise) return "a promise";
+  return typeof key === "string" ? "a blank string" : `a value of type ${typeof key}`;
+}
+
+/**
+ * Hashes the URN, the queue and the consumer group into nine digits, which Redis stores as an
+ * integer. The hash is 32-bit FNV-1a over UTF-16 code units. Marks contain it, so never change it.
+ */
+function consumerOf(ctx: HandlerContext): number {
+  const group = isWorkerContext(ctx) ? ctx["~copyFor"] : undefined;
+  const text = `${ctx.urn}\n${ctx.queue}\n${group ?? ""}`;
+  let hash = 0x811c9dc5;
+  for (let index = 0; index < text.length; index++) {
+    hash = Math.imul(hash ^ text.charCodeAt(index), 0x01000193);
+  }
+  return 100_000_000 + (hash >>> 0) % 900_000_000;
+}
+
+/** Throws if a message's mark names another consumer. A mark without one counts for everyone. */
+export function assertSameConsumer(
+  ctx: HandlerContext,
+  { id, consumer }: Identity,
+  markedBy: number | undefined,
+): void {
+  // A custom store may return the number as text, or null for none.
+  if (consumer === undefined || !markedBy || Number(markedBy) === consumer) return;
+  throw new NonRetriableError(
+    `Cannot handle message '${id}' as '${ctx.urn}' on queue '${ctx.queue}': the idempotency ` +
+      "store has marked that id as handled for another URN, queue or consumer group. To run " +
+      "both, give each service its own store ('prefix' or 'table'), or put the queue and the URN " +
+      "in the option 'key'. To skip such a message, as after renaming a queue, set " +
+      "key: (ctx) => ctx.messageId",
+  );
+}

@@ -142,7 +142,12 @@ export class SqlTable {
 
   /** Deletes rows, and returns how many of them existed. */
   async delete(tx: SqlRunner, ids: readonly Uint8Array[]): Promise<number> {
-    const head = `DELETE ${this.#dialect === "mysql" ? `${this.name} ` : ""}FROM ${this.#hinted}`;
+    // Only the multi-table form of DELETE accepts an index hint, and `sql_safe_updates` rejects it
+    // even by primary key. The first comment turns that off on MariaDB, and the second on MySQL.
+    const head = this.#dialect === "mysql"
+      ? "/*M! SET STATEMENT sql_safe_updates = 0 FOR */ " +
+        `DELETE /*+ SET_VAR(sql_safe_updates = OFF) */ ${this.name} FROM ${this.#hinted}`
+      : `DELETE FROM ${this.name}`;
     let deletedCount = 0;
     for (const [where, values] of whereIdIn(ids)) {
       deletedCount += await tx.execute(`${head} ${where}`, values);

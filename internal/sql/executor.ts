@@ -97,19 +97,40 @@ export interface SqlExecutor<Client = unknown> extends SqlRunner {
   ): Promise<T>;
 }
 
-/** For each executor that this library created, a test that its client is still unmodified. */
-const unmodifiedClientChecks: WeakMap<SqlRunner, () => boolean> = new WeakMap();
+/** Runs read-only work without a transaction, and frees its connection if `signal` aborts. */
+export type AbortableRead = <T>(
+  work: (db: SqlRunner) => Promise<T>,
+  signal: AbortSignal,
+) => Promise<T>;
+
+/** Runs a store's own transaction, and frees its connection if the signal aborts. */
+export type AbortableWrite = <T>(
+  work: (tx: SqlRunner) => Promise<T>,
+  options: { readonly signal: AbortSignal; readonly idleTimeoutMs: number },
+) => Promise<T>;
+
+/** What the stores know about an executor that this library created. */
+interface BuiltIn {
+  readonly isClientUnmodified: () => boolean;
+  /** Implements {@linkcode readUntilAborted}, if the client allows that. */
+  readonly read?: AbortableRead;
+  /** Replaces `transaction` in {@linkcode writeUntilAborted}, if that cannot free a connection. */
+  readonly write?: AbortableWrite;
+}
+
+const builtIns: WeakMap<SqlRunner, BuiltIn> = new WeakMap();
 
 /**
- * Registers an executor that this library created, for {@linkcode hasOneDatabase}, and returns it.
+ * Registers an executor that this library created, and returns it.
  *
  * @param isClientUnmodified Returns true while the executor's client is not wrapped or modified.
  */
 export function registerBuiltIn<Client>(
   isClientUnmodified: () => boolean,
   executor: SqlExecutor<Client>,
+  abortableCalls: Pick<BuiltIn, "read" | "write"> = {},
 ): SqlExecutor<Client> {
-  unmodifiedClientChecks.set(executor, isClientUnmodified);
+  builtIns.set(executor, { isClientUnmodified, ...abortableCalls });
   return executor;
 }
 
@@ -118,7 +139,29 @@ export function registerBuiltIn<Client>(
  * wrote or wrapped the executor or its client, each call may be routed to a different database.
  */
 export function hasOneDatabase(executor: SqlRunner): boolean {
-  return unmodifiedClientChecks.get(executor)?.() ?? false;
+  return builtIns.get(executor)?.isClientUnmodified() ?? false;
+}
+
+/**
+ * Runs read-only work. If `signal` aborts during a statement, most built-in executors free that
+ * connection. When a database's host disappears, its connections fall silent, and would otherwise
+ * fill the pool until the operating system gives up on them. Other executors ignore the signal.
+ */
+export function readUntilAborted<T>(
+  executor: SqlRunner,
+  work: (db: SqlRunner) => Promise<T>,
+  signal: AbortSignal,
+): Promise<T> {
+  return builtIns.get(executor)?.read?.(work, signal) ?? work(executor);
+}
+
+/** Like {@linkcode readUntilAborted}, for a transaction. A COMMIT is never interrupted. */
+export function writeUntilAborted<T>(
+  executor: SqlExecutor,
+  work: (tx: SqlRunner) => Promise<T>,
+  options: Parameters<AbortableWrite>[1],
+): Promise<T> {
+  return builtIns.get(executor)?.write?.(work, options) ?? executor.transaction(work, options);
 }
 
 /**

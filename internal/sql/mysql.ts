@@ -9,6 +9,7 @@ import { isBytes } from "../../core/bytes.ts";
 import { codeOf } from "../../core/thrown.ts";
 import { type ClientKind, isPlainClient, routesOnAcquire } from "../util/plain_client.ts";
 import {
+  type AbortableRead,
   refuseClient,
   registerBuiltIn,
   type SqlExecutor,
@@ -70,14 +71,24 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
     refuseClient("'mysql2/promise' pool", "pass the result of createPool()");
   }
   const isPoolUnwrapped = (): boolean => isPlainClient(pool, MYSQL_POOL) && !routesOnAcquire(pool);
+  const read: AbortableRead = async (work, signal) => {
+    const client = await takeConnection(pool, signal);
+    const scope = new TransactionScope(signal);
+    try {
+      return await scope.run(mysqlRunner(client), client, work);
+    } finally {
+      if (scope.hasAbandonedStatement) client.destroy();
+      else client.release();
+    }
+  };
   return registerBuiltIn(isPoolUnwrapped, {
     ...mysqlRunner(pool),
     async transaction(work, { signal, idleTimeoutMs = 0 } = {}) {
-      const client = await pool.getConnection();
+      const client = await takeConnection(pool, signal);
       // MySQL rolls back on a conflict and would autocommit later statements, so the scope ends.
       const scope = new TransactionScope(signal, (error) => ROLLBACK_CODES.has(codeOf(error)));
       let [mustClose, hasIdleTimeout] = [false, false];
-      try {
+      const begin = async (tx: SqlRunner): Promise<void> => {
         if (idleTimeoutMs > 0) {
           // `wait_timeout` is how many seconds the session may be idle. Save it, and only lower it.
           const timeoutSql = `CAST(LEAST(@@wait_timeout, ${
@@ -85,14 +96,25 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
           }) AS SIGNED)`;
           // Statements that are already in the client's queue still run after a conflict. With
           // autocommit off, the final ROLLBACK undoes them.
-          await client.query(
+          await tx.execute(
             `SET @bq_wait_timeout = @@wait_timeout, wait_timeout = ${timeoutSql}, ` +
               "@bq_autocommit = @@autocommit, autocommit = 0",
           );
           hasIdleTimeout = true;
         }
-        await client.query("START TRANSACTION");
-        const result = await scope.run(mysqlRunner(client), scope.guardClient(client), work);
+        await tx.execute("START TRANSACTION");
+      };
+      try {
+        // Begin inside the scope, so that an abort closes a connection that never answers.
+        const result = await scope.run(
+          mysqlRunner(client),
+          scope.guardClient(client),
+          async (tx) => {
+            await begin(tx);
+            scope.throwIfEnded();
+            return await work(tx);
+          },
+        );
         await client.query("COMMIT");
         return result;
       } catch (error) {
@@ -110,7 +132,18 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
         else client.release();
       }
     },
-  });
+  }, { read });
+}
+
+/** Takes a connection from the pool, and returns it unused if `signal` has aborted meanwhile. */
+async function takeConnection<Connection extends MysqlPooled>(
+  pool: MysqlPool<Connection>,
+  signal: AbortSignal | undefined,
+): Promise<Connection> {
+  const client = await pool.getConnection();
+  if (!signal?.aborted) return client;
+  client.release();
+  throw signal.reason;
 }
 
 /**

@@ -6,12 +6,16 @@
  * @module
  */
 
+import { systemClock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { ignoreErrorEvents } from "../util/client_errors.ts";
 import { type ClientKind, isPlainClient, routesOnAcquire } from "../util/plain_client.ts";
 import { connectToPool, rethrowWithoutUrl } from "../util/sql_errors.ts";
+import { sleep } from "../util/timeouts.ts";
 import { warnOfOldBun } from "./bun_version.ts";
 import {
+  type AbortableRead,
+  type AbortableWrite,
   refuseClient,
   registerBuiltIn,
   type SqlExecutor,
@@ -21,6 +25,7 @@ import {
 import { renewAndShouldClose, renewIfReadOnly, rethrowAfter, warnIfReadOnly } from "./failover.ts";
 import { numberPlaceholders } from "./placeholders.ts";
 import { beginOnHeldConnection, hasUnsafeBegin } from "./postgres3_begin.ts";
+import { isPostgres4Pool, postgres4Calls } from "./postgres4_abort.ts";
 import {
   isPostgres4,
   mayHavePooler,
@@ -31,6 +36,9 @@ import { inPostgresTransaction } from "./postgres_transaction.ts";
 import { TransactionScope } from "./transaction_scope.ts";
 
 const POSTGRES_CLIENT: ClientKind = { methods: ["unsafe"], signs: ["file"] };
+/** How long a request to cancel a statement may occupy its connection. */
+const CANCEL_TIMEOUT_MS = 2_000;
+
 const PG_POOL: ClientKind = { methods: ["query", "connect"], signs: ["_pulseQueue"] };
 
 /** The rows that `postgres` returns, with the number of affected rows. */
@@ -82,7 +90,18 @@ export function postgresExecutor<Client extends PostgresClient>(
   if (adapter !== "postgres") {
     refuseClient("PostgreSQL client", `this Bun.SQL instance uses the ${adapter} adapter`);
   }
-  return registerBuiltIn(() => isPlainClient(client, POSTGRES_CLIENT), {
+  const isUnwrapped = (): boolean => isPlainClient(client, POSTGRES_CLIENT);
+  const canAbort = (): boolean => isUnwrapped() && isPostgres4Pool(client);
+  const calls = postgres4Calls(client, postgresRunner, beginSql);
+  const read: AbortableRead = (work, signal) =>
+    canAbort() ? calls.read(work, signal) : work(executor);
+  const write: AbortableWrite = (work, options) =>
+    canAbort()
+      ? calls.write(work, options).catch(
+        rethrowAfter((error) => reconnectIfReadOnly(client, error)),
+      )
+      : executor.transaction(work, options);
+  const executor: SqlExecutor<PostgresTransaction<Client>> = {
     ...postgresRunner(client),
     transaction(work, { signal, idleTimeoutMs } = {}) {
       warnOfOldBun(client);
@@ -103,7 +122,8 @@ export function postgresExecutor<Client extends PostgresClient>(
         Boolean(idleTimeoutMs),
       ).catch(rethrowAfter((error) => reconnectIfReadOnly(client, error)));
     },
-  });
+  };
+  return registerBuiltIn(isUnwrapped, executor, { read, write });
 }
 
 /**
@@ -219,37 +239,77 @@ export function pgExecutor<Connection extends PgPooled>(
   const isPool = typeof pool?.connect === "function" && typeof pool.totalCount === "number";
   if (!isPool) refuseClient("'pg' pool", "pass the result of new pg.Pool()");
   const isPoolUnwrapped = (): boolean => isPlainClient(pool, PG_POOL) && !routesOnAcquire(pool);
+  const read: AbortableRead = (work, signal) =>
+    withPgConnection(pool, signal, async (lease) => {
+      try {
+        return await lease.scope.run(pgRunner(lease.client), lease.client, work);
+      } catch (error) {
+        // Like the pool's own `query`, close a connection whose statement has failed.
+        lease.mustClose = lease.scope.hasAbandonedStatement || error !== signal.reason;
+        throw error;
+      }
+    });
   return registerBuiltIn(isPoolUnwrapped, {
     ...pgRunner(pool),
-    async transaction(work, { signal, idleTimeoutMs } = {}) {
-      const client = await connectToPool(pool);
-      const scope = new TransactionScope(signal);
-      // The pool handles errors only on idle connections, and an `error` event without a listener
-      // crashes the process.
-      const onConnectionLost = (error?: unknown): void => scope.markConnectionLost(error);
-      client.on("error", onConnectionLost);
-      let mustClose = false;
-      try {
-        await client.query(idleTimeoutMs ? `BEGIN; ${idleTimeoutSql(idleTimeoutMs)}` : "BEGIN", []);
-        const result = await scope.run(pgRunner(client), scope.guardClient(client), work);
-        const { command } = await client.query("COMMIT", []);
-        // After a failed statement, PostgreSQL answers COMMIT with a rollback instead of an error.
-        if (command === "ROLLBACK") {
-          throw new Error("Cannot commit a transaction: one of its statements had failed");
+    transaction: (work, { signal, idleTimeoutMs } = {}) =>
+      withPgConnection(pool, signal, async (lease) => {
+        const { client, scope } = lease;
+        try {
+          // Begin inside the scope, so that an abort closes a connection that never answers.
+          const result = await scope.run(
+            pgRunner(client),
+            scope.guardClient(client),
+            async (tx) => {
+              await tx.execute(beginSql(idleTimeoutMs));
+              scope.throwIfEnded();
+              return await work(tx);
+            },
+          );
+          const { command } = await client.query("COMMIT", []);
+          // After a failed statement, PostgreSQL answers COMMIT with a rollback instead of an error.
+          if (command === "ROLLBACK") {
+            throw new Error("Cannot commit a transaction: one of its statements had failed");
+          }
+          return result;
+        } catch (error) {
+          lease.mustClose = !await scope.rollBack(error, () => client.query("ROLLBACK", [])) ||
+            renewAndShouldClose(pool, error, () => closeIdleConnections(pool));
+          throw error;
         }
-        return result;
-      } catch (error) {
-        mustClose = !await scope.rollBack(error, () => client.query("ROLLBACK", []));
-        if (mustClose && !scope.lost) cancelStatement(pool, client);
-        mustClose ||= renewAndShouldClose(pool, error, () => closeIdleConnections(pool));
-        throw error;
-      } finally {
-        client.release(mustClose);
-        // A connection that is being closed may still emit `error`, so it keeps the listener.
-        if (!mustClose) client.removeListener("error", onConnectionLost);
-      }
-    },
-  });
+      }),
+  }, { read });
+}
+
+/** A connection that has been taken from a `pg` pool. */
+interface PgLease<Connection> {
+  readonly client: Connection;
+  readonly scope: TransactionScope;
+  /** Set this to close the connection instead of returning it to the pool. */
+  mustClose: boolean;
+}
+
+/** Lends a connection to `use`. If an abort leaves a statement running, it is cancelled. */
+async function withPgConnection<Connection extends PgPooled, T>(
+  pool: PgPool<Connection>,
+  signal: AbortSignal | undefined,
+  use: (lease: PgLease<Connection>) => Promise<T>,
+): Promise<T> {
+  const client = await connectToPool(pool);
+  const scope = new TransactionScope(signal);
+  const lease: PgLease<Connection> = { client, scope, mustClose: false };
+  // The pool handles errors only on idle connections, and an `error` event without a listener
+  // crashes the process.
+  const onConnectionLost = (error?: unknown): void => scope.markConnectionLost(error);
+  client.on("error", onConnectionLost);
+  try {
+    signal?.throwIfAborted();
+    return await use(lease);
+  } finally {
+    if (scope.hasAbandonedStatement && !scope.lost) cancelStatement(pool, client).catch(() => {});
+    client.release(lease.mustClose);
+    // A connection that is being closed may still emit `error`, so it keeps the listener.
+    if (!lease.mustClose) client.removeListener("error", onConnectionLost);
+  }
 }
 
 /**
@@ -282,6 +342,10 @@ function closeIdleConnections(pool: PgPool): number {
   return Math.max(1, totalCount - idleCount);
 }
 
+function beginSql(idleTimeoutMs: number | undefined): string {
+  return idleTimeoutMs ? `BEGIN; ${idleTimeoutSql(idleTimeoutMs)}` : "BEGIN";
+}
+
 /** Limits how long the transaction may be idle. PostgreSQL accepts at most a 32-bit integer. */
 function idleTimeoutSql(ms: number): string {
   return `SET LOCAL idle_in_transaction_session_timeout = ${Math.min(Math.ceil(ms), 2 ** 31 - 1)}`;
@@ -291,10 +355,18 @@ function idleTimeoutSql(ms: number): string {
  * Cancels the statement that is running on `client`. Closing the connection is not enough: the
  * server notices that only when the statement finishes, and holds its locks until then.
  */
-function cancelStatement(pool: PgConnection, client: PgPooled): void {
+async function cancelStatement(pool: PgPool, client: PgPooled): Promise<void> {
   const cancelSql = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity " +
     "WHERE pid = $1 AND usename = session_user AND datname = current_database()";
-  pool.query(cancelSql, [(client as { processID?: unknown }).processID ?? null]).catch(() => {});
+  const processId = (client as { processID?: unknown }).processID ?? null;
+  await withPgConnection(pool, undefined, async (lease) => {
+    // After a failover, this connection may be silent too, so keep it only if it answers in time.
+    lease.mustClose = true;
+    const answer = lease.client.query(cancelSql, [processId]).then(() => {
+      lease.mustClose = false;
+    }, () => {});
+    await sleep(systemClock, CANCEL_TIMEOUT_MS, answer);
+  });
 }
 
 /**

@@ -1,6 +1,6 @@
 /**
  * Tracks whether a transaction is still open, in the same way for every database client. Each
- * executor creates one scope per transaction.
+ * executor creates one scope per transaction, and one per read that can be aborted.
  *
  * @module
  */
@@ -38,6 +38,11 @@ export class TransactionScope {
 
   get lost(): boolean {
     return this.#isConnectionLost;
+  }
+
+  /** True if the signal has aborted during a statement, which may never be answered. */
+  get hasAbandonedStatement(): boolean {
+    return this.#signal?.aborted === true && this.#pendingStatements.size > 0;
   }
 
   /** The error to reject a new statement with, or `undefined` while the transaction is open. */
@@ -110,7 +115,7 @@ export class TransactionScope {
    *   or the signal aborted during a statement, which a ROLLBACK would have to wait for.
    */
   async rollBack(cause: unknown, rollback: () => unknown): Promise<boolean> {
-    if (this.#signal?.aborted && this.#pendingStatements.size > 0) return false;
+    if (this.hasAbandonedStatement) return false;
     if (await rollBackQuietly(rollback)) return true;
     this.markConnectionLost(cause);
     return false;

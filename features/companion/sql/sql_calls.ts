@@ -12,8 +12,10 @@ import { messageOf } from "../../../core/thrown.ts";
 import { isConflict } from "../../../internal/sql/conflicts.ts";
 import {
   hasOneDatabase,
+  readUntilAborted,
   type SqlExecutor,
   type SqlRunner,
+  writeUntilAborted,
 } from "../../../internal/sql/executor.ts";
 import { adviseMigration } from "../../../internal/sql/missing_table.ts";
 import type { TableName } from "../../../internal/sql/store_table.ts";
@@ -49,7 +51,10 @@ export class SqlCalls {
 
   /** Runs read-only work, without a transaction. */
   read<T>(signal: AbortSignal, work: (db: SqlRunner) => Promise<T>): Promise<T> {
-    return this.#runWithRetries(signal, () => this.#untilAborted(work(this.#db), signal));
+    return this.#runWithRetries(
+      signal,
+      () => this.#untilAborted(readUntilAborted(this.#db, work, signal), signal),
+    );
   }
 
   /**
@@ -67,7 +72,7 @@ export class SqlCalls {
       };
       try {
         const options = { signal, idleTimeoutMs: IDLE_TIMEOUT_MS };
-        return await this.#untilAborted(this.#db.transaction(trackedWork, options), signal);
+        return await this.#untilAborted(writeUntilAborted(this.#db, trackedWork, options), signal);
       } catch (cause) {
         if (!mayHaveCommitted || isRetryable(cause)) throw cause;
         throw new PublishUncertainError(messageOf(cause), { cause });

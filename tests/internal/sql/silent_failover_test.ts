@@ -1,0 +1,78 @@
+/**
+ * Tests that the companion's aborted calls free their connections (`readUntilAborted` and
+ * `writeUntilAborted` in `internal/sql/executor.ts`).
+ *
+ * In a _silent failover_, open connections stop answering without being closed, and new connections
+ * work. A proxy in front of one server simulates that.
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import {
+  readUntilAborted,
+  type SqlExecutor,
+  writeUntilAborted,
+} from "../../../internal/sql/executor.ts";
+import { absentSql, brokerOfFile, startProxy, startSql } from "../../fixtures/brokers/mod.ts";
+import { CLIENT_OPENERS } from "../../fixtures/databases.ts";
+import { test } from "../../fixtures/harness.ts";
+
+const noPostgres = await absentSql("postgres");
+const noMariadb = await absentSql("mariadb");
+const postgres = brokerOfFile(noPostgres, () => startSql("postgres"));
+const mariadb = brokerOfFile(noMariadb, () => startSql("mariadb"));
+
+/** The pool size of every client here. */
+const POOL_SIZE = 10;
+
+const CALLS = {
+  // The parameter makes the client prepare the statement first.
+  reads: (db: SqlExecutor, signal: AbortSignal) =>
+    readUntilAborted(db, (runner) => runner.query("SELECT 1 WHERE 'a' = ?", ["a"]), signal),
+  transactions: (db: SqlExecutor, signal: AbortSignal) =>
+    writeUntilAborted(db, (tx) => tx.query("SELECT 1"), { signal, idleTimeoutMs: 6_000 }),
+};
+
+async function openEveryConnection(db: SqlExecutor): Promise<void> {
+  const allTaken = Promise.withResolvers<void>();
+  let taken = 0;
+  await Promise.all(Array.from({ length: POOL_SIZE }, () =>
+    db.transaction(() => {
+      if (++taken === POOL_SIZE) allTaken.resolve();
+      return allTaken.promise;
+    })));
+  // `postgres` loads its types in the background, and this waits for that.
+  await db.query("SELECT 1");
+}
+
+for (
+  const { client, server, ignore } of [
+    { client: "pg", server: postgres, ignore: noPostgres },
+    { client: "postgres", server: postgres, ignore: noPostgres },
+    { client: "mysql2", server: mariadb, ignore: noMariadb },
+  ] as const
+) {
+  for (const [kind, call] of Object.entries(CALLS)) {
+    test(`${client}: aborted ${kind} close every silent connection of a pool`, async () => {
+      const { url, port } = server();
+      const proxy = await startProxy(port);
+      const { executor, close } = CLIENT_OPENERS[client](url.replace(`:${port}`, `:${proxy.port}`));
+      try {
+        await openEveryConnection(executor);
+        proxy.forget();
+        const calls = await Promise.allSettled(
+          Array.from({ length: POOL_SIZE }, () => call(executor, AbortSignal.timeout(500))),
+        );
+        assert.deepEqual(calls.map(({ status }) => status), Array(POOL_SIZE).fill("rejected"));
+
+        await openEveryConnection(executor);
+        assert.equal((await call(executor, new AbortController().signal)).length, 1);
+      } finally {
+        await close();
+        await proxy.close();
+      }
+    }, { ignore });
+  }
+}

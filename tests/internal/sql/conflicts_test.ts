@@ -262,7 +262,7 @@ for (const level of ["repeatable read", "serializable"]) {
       });
       await eventually(() => handled === MESSAGES).finally(() => bq.close());
       await running;
-      assert.equal(await countRows(db, `${table} WHERE claimed_by IS NULL`), MESSAGES);
+      assert.equal(await countRows(db, `${table} WHERE claimed_by LIKE 'done:%'`), MESSAGES);
     },
   );
 }

@@ -350,10 +350,20 @@ it("open() rejects with a certificate error if the certificate authority is unkn
   });
 });
 
-it("the edge example publishes from workerd", async (fixture) => {
+it("the edge example publishes from workerd, with its token in a header", async (fixture) => {
   const token = broker().token("admin");
+  // A proxy records the handshake. It cuts nothing, because no request matches.
+  const proxy = await startProxy(broker().port);
+  fixture.onClose(() => proxy.close());
+  const requests: string[] = [];
+  void proxy.cutAnswer({
+    request(chunk): boolean {
+      requests.push(new TextDecoder().decode(chunk));
+      return false;
+    },
+  });
   const edge = await startWorkerd("examples/pulsar_edge.ts", {
-    PULSAR_URL: broker().url,
+    PULSAR_URL: `ws://127.0.0.1:${proxy.port}`,
     PULSAR_TOKEN: token,
   });
   fixture.onClose(() => edge.stop());
@@ -365,4 +375,8 @@ it("the edge example publishes from workerd", async (fixture) => {
   assert.equal(job, "urn:babel:orders:created");
   assert.deepEqual(data, { order_id: 1042 });
   assert.equal(meta.id, id);
+
+  const handshake = requests.find((request) => request.includes("/ws/v2/producer/")) ?? "";
+  assert.match(handshake, /^authorization: Bearer /im);
+  assert.doesNotMatch(handshake, /[?&]token=/);
 }, absentWorkerd());

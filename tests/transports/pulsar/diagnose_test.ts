@@ -8,7 +8,7 @@
  * @level short
  */
 
-import { transportFromUrl } from "@bq/pulsar";
+import { pulsar, transportFromUrl } from "@bq/pulsar";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -24,8 +24,9 @@ test(
     const transport = await open(transportFromUrl(broker().url));
     assertFaults(await faultsOf(transport, queue), /^warning subscription: .*does not exist/);
 
-    // A publish creates the topic, but no subscription that would keep the message.
-    await transport.publish(queue, [{ body: bytes("waits") }]);
+    // This publisher creates the topic, but no subscription that would keep the message.
+    const publisher = await open(pulsar(broker().url, { initialPosition: "latest" }));
+    await publisher.publish(queue, [{ body: bytes("waits") }]);
     assertFaults(
       await faultsOf(transport, queue),
       /^error subscription: .*no retention policy.*starting a worker/,
@@ -45,7 +46,7 @@ test(
     );
 
     // Another SDK writes a dead letter, and creates no subscription for it.
-    await transport.publish(`${queue}.dlq`, [{ body: bytes("failed") }]);
+    await publisher.publish(`${queue}.dlq`, [{ body: bytes("failed") }]);
     assertFaults(
       await faultsOf(transport, queue),
       /^error deadLetterQueue: .*create the subscription 'babelqueue' on the topic, starting at the earliest/,

@@ -1,5 +1,5 @@
 /**
- * The three kinds of failover. Each starts the workers and the traffic, says which confirmed
+ * The four kinds of failover. Each starts the workers and the traffic, says which confirmed
  * messages it promises, and resolves once the replica is the master. Duplicates are always allowed.
  *
  * @module
@@ -28,30 +28,37 @@ export interface FailoverContext {
 
 export interface Failover {
   readonly title: string;
-  readonly minReplicas: number;
+  /** Undefined if no client sets the option. */
+  readonly minReplicas: number | undefined;
   run(context: FailoverContext): Promise<void>;
 }
 
 const FAIR_BACKLOG = 600;
-/** Ends the wait for a failed publish, so that the audit runs if publishes ignore the replica. */
-const MAX_CUT_OFF_MS = 10_000;
+const REPLICA_LAG_MS = 40;
 const KEYS = "{bq:companion}:";
+
+/** Every confirmed message is promised. */
+export const CRASH_WITH_DEFAULTS: Failover = {
+  title: "by default, nothing is lost when the master dies while its replica is 40 ms behind",
+  minReplicas: undefined,
+  async run(context: FailoverContext): Promise<void> {
+    context.pair.link.delay(0, REPLICA_LAG_MS);
+    await startUnderTraffic(context);
+    await context.pair.crash();
+  },
+};
 
 /** Every confirmed message is promised. */
 export const CUT_OFF_MASTER: Failover = {
   title: "with minReplicas, nothing is lost when the master is cut off and then killed",
   minReplicas: 1,
   async run(context: FailoverContext): Promise<void> {
-    const { pair, ledger, traffic, chance, seed } = context;
+    const { pair, chance, seed } = context;
     await startUnderTraffic(context);
-    pair.link.stall();
-    // With half of the seeds, the master lives until a job's publish has given up on the replica,
-    // and is repeated. With the others, it dies while the first writes still wait for the replica.
-    if (seed % 4 === 1 || seed % 4 === 2) {
-      const endMs = Date.now() + MAX_CUT_OFF_MS;
-      const isTime = (): boolean => traffic.failedKinds.has("job") || Date.now() > endMs;
-      await ledger.until("the publish of a job fails", isTime);
-    }
+    // With half of the seeds, the master lives until a job's publish has been repeated. With the
+    // others, it dies while the first writes still wait for the replica.
+    if (seed % 4 === 1 || seed % 4 === 2) await cutOffDuringRepeatedJob(context);
+    else pair.link.stall();
     // The duration is the fault under test.
     await systemClock.sleep(chance.between(200, 2_000));
     await pair.crash();
@@ -64,7 +71,7 @@ export const CUT_OFF_MASTER: Failover = {
  * begins after the failover.
  */
 export const KILL_DURING_RELEASE: Failover = {
-  title: "without minReplicas, nothing that the replica has is lost when a release is cut short",
+  title: "with minReplicas 0, nothing that the replica has is lost when a release is cut short",
   minReplicas: 0,
   async run(context: FailoverContext): Promise<void> {
     const { pair, ledger, workers, traffic, chance } = context;
@@ -100,7 +107,7 @@ export const KILL_DURING_RELEASE: Failover = {
 
 /** Every request that begins after the swap is promised. */
 export const ROLE_SWAP: Failover = {
-  title: "without minReplicas, nothing confirmed after a swap of roles is lost",
+  title: "with minReplicas 0, nothing confirmed after a swap of roles is lost",
   minReplicas: 0,
   async run(context: FailoverContext): Promise<void> {
     context.traffic.isPromised = false;
@@ -108,6 +115,22 @@ export const ROLE_SWAP: Failover = {
     await context.pair.swapRoles();
   },
 };
+
+/**
+ * Cuts the replica off just before a new job is published, so that only the master gets the job's
+ * record. The publish fails, and its repeat on the other instance finds that record, which must not
+ * count as a confirmation. Resolves once the repeat has ended.
+ */
+async function cutOffDuringRepeatedJob({ pair, ledger, traffic }: FailoverContext): Promise<void> {
+  let requestCount = 0;
+  traffic.beforeRequest = (kind, isRepeat) => {
+    if (kind !== "job" || (requestCount === 0 && isRepeat)) return;
+    if (requestCount === 0) pair.link.stall();
+    requestCount++;
+  };
+  // A lane sends one request at a time, so the third begins when the repeat has ended.
+  await ledger.until("the publish of a job has been repeated", () => requestCount >= 3);
+}
 
 /** Starts two workers on a fair backlog, and resolves at a seeded moment of steady traffic. */
 async function startUnderTraffic(context: FailoverContext): Promise<void> {

@@ -23,8 +23,8 @@ export const URN = {
 } as const;
 
 export interface FailoverPlan extends Omit<WorkerPlan, "commands"> {
-  /** The setting of every publisher and worker. */
-  readonly minReplicas: number;
+  /** The setting of every publisher and worker, or undefined for the default. */
+  readonly minReplicas: number | undefined;
 }
 
 export interface Client {
@@ -37,7 +37,11 @@ export function clientOf(
   options: BabelQueueOptions = { onEvent() {} },
 ): Client {
   const layout = trial.setUp === "redis zset" ? "zset" : "legacy";
-  const transport = redis(url, { layout, minReplicas, retryAfterMs: SHORT_LEASE_MS });
+  const transport = redis(url, {
+    layout,
+    retryAfterMs: SHORT_LEASE_MS,
+    ...(minReplicas !== undefined && { minReplicas }),
+  });
   const bq = new BabelQueue(transport, {
     queue: QUEUE,
     companion: true,

@@ -50,8 +50,8 @@ export class Traffic {
   hasFailedOver = false;
   /** The promised messages. Those that must run are in `ledger.confirmed` too. */
   readonly promised: Sent[] = [];
-  /** The kinds of which a request has failed. */
-  readonly failedKinds: Set<Kind> = new Set();
+  /** Called just before each request is sent, including a repeat of a failed request. */
+  beforeRequest: ((kind: Kind, isRepeat: boolean) => void) | undefined;
   readonly #plan: FailoverPlan;
   readonly #ledger: Ledger;
   readonly #instances: ReadonlyMap<Kind, readonly Client[]>;
@@ -109,11 +109,11 @@ export class Traffic {
       const { isPromised, hasFailedOver } = this;
       const sent = { kind, id, n, parts, isAfterFailover: hasFailedOver };
       const instance = this.#instances.get(kind)![turn % 2]!;
+      this.beforeRequest?.(kind, turn > firstTurn);
       if (await this.#request(instance, sent).catch(() => false)) {
         if (isPromised) this.#promise(sent);
         return;
       }
-      this.failedKinds.add(kind);
       await systemClock.sleep(PAUSE_MS);
     }
   }

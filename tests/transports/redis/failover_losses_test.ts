@@ -247,6 +247,8 @@ for (const kind of ["Sentinel", "cluster"]) {
         await eventually(() => replica.isMaster(), LONG_WAIT);
         await ledger.waitForProgress();
 
+        // The late worker has yet to connect, and knows only this node of the cluster.
+        await master.server.restart();
         assert.deepEqual(await ledger.drainAndFindLost(), []);
         // The outage can outlast a publish's timeout, but must not end a worker.
         assert.deepEqual(

@@ -213,8 +213,8 @@ for (const layout of ["legacy", "zset"] as const) {
       transport.publish("orders", [{ body: new Uint8Array(1) }]),
       /Cannot use queue 'orders' on a Redis Cluster: .* name the queue '\{orders\}'/,
     );
-    // The only command is the ECHO from `open()`.
-    assert.equal(sent, 1);
+    // The only commands are the ECHO and the INFO from `open()`.
+    assert.equal(sent, 2);
     await transport.close();
   });
 }

@@ -48,6 +48,7 @@ for (const { errors, status } of CASES) {
         },
         call(args) {
           if (args[0] === "ECHO") return Promise.resolve(args[1]!);
+          if (args[0] === "INFO") return Promise.resolve("");
           const text = remainingErrors.shift()!;
           if (text.startsWith(RESENT)) {
             reportConnection(false);

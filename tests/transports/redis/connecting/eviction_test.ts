@@ -19,7 +19,7 @@ import { QueueFixture } from "../../../fixtures/queue_fixture.ts";
 
 const URN = "urn:babel:orders:created";
 const REFUSAL = /'allkeys-lru'.*'noeviction'.*'allowEviction'/;
-const DELAYED = { delayMs: 60_000 };
+const DELAYED = { delayMs: 60_000, cancelable: true };
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 

@@ -19,6 +19,7 @@ import {
   brokerOfFile,
   startProxy,
   startRedis,
+  startRedisPair,
 } from "../../../fixtures/brokers/mod.ts";
 import { bunRedis, IS_BUN } from "../../../fixtures/bun_clients.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
@@ -138,6 +139,22 @@ test(
     }),
   onBun,
 );
+
+test("Bun.redis: a publish waits for a replica, unless minReplicas is 0", async () => {
+  const pair = await startRedisPair();
+  const client = bunRedis(pair.url);
+  try {
+    await pair.first.call("CONFIG", "RESETSTAT");
+    for (const options of [{}, { minReplicas: 0 }]) {
+      const bq = new BabelQueue(redis(client, options), { onEvent() {} });
+      await bq.publish("urn:babel:orders:created", {}).finally(() => bq.close());
+      assert.match(await pair.first.text("INFO", "commandstats"), /cmdstat_wait:calls=1,/);
+    }
+  } finally {
+    client.close();
+    await pair.stop();
+  }
+}, { ignore: !IS_BUN || await absentRedis({ own: true }) });
 
 test("Bun.redis: connect() rejects with WRONGPASS if the password is wrong", async () => {
   await queryRedis(broker(), "", "ACL", "SETUSER", "worker", "on", ">right", "~*", "+@all");

@@ -283,6 +283,19 @@ export interface KafkaClient {
    */
   replicas?(topic: string): Promise<number | undefined>;
   /**
+   * Returns the ids of the cluster's brokers. Without this method, `createTopics` leaves the number
+   * of replicas to the broker.
+   *
+   * @internal
+   */
+  brokerIds?(): Promise<readonly number[]>;
+  /**
+   * Reads one of a broker's settings.
+   *
+   * @internal
+   */
+  brokerSetting?(brokerId: number, name: string): Promise<string | undefined>;
+  /**
    * Returns the offset range of each partition of a topic. Rejects if a partition has no leader,
    * unless `skipLeaderless` is set.
    */

@@ -77,9 +77,9 @@ export class BrokerConnection {
     options: ResolvedBroker,
     context: ConnectionContext,
   ): Promise<BrokerConnection> {
-    const { client, credentials, tlsWarning, unusedLogin = {} } = options;
+    const { client, credentials, tlsMistake, unusedLogin = {} } = options;
     warnOfTwoLogins(credentials, unusedLogin, context);
-    if (tlsWarning) context.emit({ type: "warning", code: "setting", message: tlsWarning });
+    if (tlsMistake) throw new BabelQueueError("invalid_option", `Cannot connect: ${tlsMistake}`);
     const kafkaClient = client === undefined ? await ownClient(options) : adaptClient(client);
     if (kafkaClient.warning) {
       context.emit({ type: "warning", code: "setting", message: kafkaClient.warning });

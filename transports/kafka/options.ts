@@ -221,8 +221,8 @@ export interface ResolvedBroker extends Required<GroupOptions> {
   readonly credentials: CredentialsOption | undefined;
   /** The login from the URL, if the `credentials` option overrides it. Kept for a warning. */
   readonly unusedLogin: Credentials | undefined;
-  /** The text of a warning about an ineffective TLS setting, if there is one. */
-  readonly tlsWarning: string | undefined;
+  /** Describes an ineffective TLS setting, with which connecting is refused. */
+  readonly tlsMistake: string | undefined;
   readonly saslMechanism: SaslMechanism;
   readonly prefix: string;
   readonly tiersMs: readonly number[];
@@ -361,7 +361,7 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
     clientOptions: { ...urlOptions, ...options.clientOptions },
     credentials: resolveCredentials(options, urlLogin),
     unusedLogin: options.credentials === undefined ? undefined : urlLogin,
-    tlsWarning: findTlsWarning(urlOptions, options.clientOptions),
+    tlsMistake: findTlsMistake(urlOptions, options.clientOptions),
     saslMechanism: options.saslMechanism ?? "plain",
     prefix: options.prefix ?? "",
     tiersMs: Object.freeze([...options.retryTiersMs ?? []]),
@@ -376,17 +376,16 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
 }
 
 /**
- * Returns a warning if `clientOptions` disables the TLS that the URL asks for, or sets `tls` where
- * kafkajs expects `ssl`. A program with either mistake may be running successfully against a
- * plaintext port, so the transport neither turns TLS on nor rejects the options.
+ * Describes the mistake if `clientOptions` disables the TLS that the URL asks for, or sets `tls` where
+ * kafkajs expects `ssl`.
  */
-function findTlsWarning(
+function findTlsMistake(
   urlOptions: KafkaClientOptions,
   clientOptions: KafkaClientOptions | undefined,
 ): string | undefined {
   const { ssl, tls }: KafkaClientOptions & { tls?: unknown } = { ...urlOptions, ...clientOptions };
   if (urlOptions.ssl && !ssl) {
-    return "the connection does not use TLS although the URL enables it, because " +
+    return "the connection would not use TLS although the URL enables it, because " +
       "'clientOptions.ssl' overrides the URL, even when set to undefined. To use TLS, remove " +
       "'clientOptions.ssl' or set it to true";
   }
@@ -485,7 +484,8 @@ export interface TopicSize {
    */
   readonly partitions?: number;
   /**
-   * The replication factor of each topic.
+   * The replication factor of each topic. By default it is one for each broker, at most three,
+   * unless the cluster's `default.replication.factor` is above 1.
    *
    * @default {undefined}
    */

@@ -50,7 +50,8 @@ import { Publisher } from "./publisher.ts";
 import { RecordDelivery } from "./records/record_delivery.ts";
 import { KafkaSource, type SourceSetup } from "./subscription.ts";
 import { retryTopic, workTopicOf } from "./tiers/choose_tier.ts";
-import { copyForHeaderOf } from "./tiers/copy_for.ts";
+import { refusalsOfAbsentGroups } from "./tiers/absent_groups.ts";
+import { addressedGroupOf, copyForHeaderOf } from "./tiers/copy_for.ts";
 import { Reinjections } from "./tiers/reinjector.ts";
 import { toolSupport } from "./admin/tool_support.ts";
 
@@ -247,7 +248,15 @@ async function publish(
     )
   );
   const areAllCopies = messages.every(({ from }) => from !== undefined);
-  const outcomes = await publisher.publish(queue, records, signal, areAllCopies);
+  // Only a redriven dead letter is both a copy and addressed to a group, apart from a timer.
+  const groupIds = records.map((record, index) =>
+    messages[index]!.from && !messages[index]!.timer ? addressedGroupOf(record) : undefined
+  );
+  const refusals = groupIds.every((groupId) => groupId === undefined)
+    ? []
+    : await refusalsOfAbsentGroups(connection.client, target.topic, groupIds);
+  const accepted = records.filter((_, index) => refusals[index] === undefined);
+  const outcomes = await publisher.publish(queue, accepted, signal, areAllCopies);
   // If a write is in doubt or no producer could start, check whether any broker still answers.
   for (const outcome of outcomes) {
     if (outcome.status === "confirmed") continue;
@@ -255,7 +264,9 @@ async function publish(
     void connection.probe(outcome.error);
     break;
   }
-  return outcomes;
+  if (accepted.length === records.length) return outcomes;
+  const acceptedOutcomes = outcomes.values();
+  return records.map((_, index) => refusals[index] ?? acceptedOutcomes.next().value!);
 }
 
 /** Starts a subscription. `book` has its queue and options, and tracks its unsettled deliveries. */

@@ -28,6 +28,13 @@ const QUEUE_DOWN_PATTERN =
  * needs no rule, because it is reported through the connection's `close` event.
  */
 const ERROR_RULES: readonly ErrorRule[] = [
+  // A stream refuses a consumer's priority, and `basic.get`.
+  {
+    pattern: /'x-priority' .* rabbit_stream_queue|basic\.get not supported by stream/,
+    fatal: true,
+    hint: "the queue is a stream, on which a worker would skip messages; use a quorum queue or a " +
+      "classic queue",
+  },
   // Temporary: exclusive use of the queue, a virtual host that is down, or a resource limit.
   {
     pattern: /in exclusive use|RESOURCE[-_]LOCKED/,
@@ -165,12 +172,6 @@ export function differingMaxLength(error: unknown): number | undefined {
   const pattern = /inequivalent arg 'x-max-length' .* current is (?:the value )?'(\d+)'/;
   const limit = pattern.exec(asError(error).message)?.[1];
   return limit === undefined ? undefined : Number(limit);
-}
-
-/** Returns true if a declaration was refused because the existing queue's type is `stream`. */
-export function conflictsWithStream(error: unknown): boolean {
-  const pattern = /inequivalent arg 'x-queue-type' .* current is (?:the value )?'stream'/;
-  return pattern.test(asError(error).message);
 }
 
 /** If a body was refused as too large, returns the broker's `max_message_size` in bytes. */

@@ -254,15 +254,17 @@ export function unusedKeysOf({ url }: ResolvedOptions): string[] {
 const TLS_OPTION_PATTERN =
   /^(ca|cert|key|pfx|passphrase|servername|rejectUnauthorized|checkServerIdentity|minVersion|ciphers|secureContext|tls|ssl)$/;
 
-/** Returns a warning if TLS options are set with `amqp://`. Only the scheme turns TLS on. */
-export function ignoredTlsWarning({ url, clientOptions }: ResolvedOptions): string | undefined {
+/** Describes the mistake if TLS options are set with `amqp://`. Only the scheme turns TLS on. */
+export function describeIgnoredTls({ url, clientOptions }: ResolvedOptions): string | undefined {
   if (url.scheme === "amqps") return undefined;
   const ignoredOptions = Object.entries(clientOptions)
     .filter(([key, value]) => TLS_OPTION_PATTERN.test(key) && value && value.length !== 0)
     .map(([key]) => `'clientOptions.${key}'`);
   if (ignoredOptions.length === 0) return undefined;
-  return `the connection is not encrypted, because amqp:// ignores ${ignoredOptions.join(", ")}; ` +
-    "for TLS, use a URL with amqps://";
+  return `the connection would not be encrypted, because amqp:// ignores ${
+    ignoredOptions.join(", ")
+  }; ` +
+    "for TLS, use a URL with amqps://, or else remove these options";
 }
 
 /** Parses one or more URLs, in an array or comma-separated, into one URL with all their hosts. */

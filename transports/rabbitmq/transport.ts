@@ -10,6 +10,7 @@
  */
 
 import {
+  BabelQueueError,
   type Book,
   type Capabilities,
   defineTransport,
@@ -49,8 +50,8 @@ import { assertName } from "./publishing/names.ts";
 import { Nodes } from "./connecting/nodes.ts";
 import { ReservedHeaderWarning } from "./publishing/omissions.ts";
 import {
+  describeIgnoredTls,
   formatNodeAddress,
-  ignoredTlsWarning,
   nodesOf,
   type RabbitmqOptions,
   type ResolvedOptions,
@@ -219,8 +220,8 @@ async function connect(
 ): Promise<OpenTransport> {
   warnOfUnusedKeys(unusedKeysOf(options), context);
   warnOfTwoLogins(options.credentials, options.url, context);
-  const ignoredTls = ignoredTlsWarning(options);
-  if (ignoredTls) context.emit({ type: "warning", code: "setting", message: ignoredTls });
+  const ignoredTls = describeIgnoredTls(options);
+  if (ignoredTls) throw new BabelQueueError("invalid_option", `Cannot connect: ${ignoredTls}`);
   const guaranteeWarnings = new GuaranteeWarnings(context);
   const [publishing, receiving] = createConnections(options, context, guaranteeWarnings, closed);
   try {
@@ -385,9 +386,6 @@ async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<Ra
   const unusualSetting = snapshot ? undefined : await receiving.queues.differenceOf(queue);
   if (unusualSetting !== undefined) {
     transport.guaranteeWarnings.warnIfTransient(queue, unusualSetting);
-  }
-  if (!snapshot && receiving.queues.isKnownStream(queue)) {
-    transport.guaranteeWarnings.warnOfStream(queue);
   }
   // `prefetch` differs from `concurrency` only if the user has fixed it. Fair scheduling raises
   // even a fixed prefetch, and that replaces the consumer.

@@ -386,7 +386,7 @@ test("a job that a duplicate has marked failed stays failed if middleware skips 
   withJobs({}, async ({ bq, jobs, clock, client, run }) => {
     const id = await jobs.publish(JOB, {});
     const [original] = await Array.fromAsync(bq.peek());
-    bq.use({ name: "skip", handle: () => clock.sleep(1_000) });
+    bq.use({ name: "skip", handle: (_ctx, _next) => clock.sleep(1_000) });
     jobs.handle(JOB, () => assert.fail("the middleware skips the handler"));
     await run();
 

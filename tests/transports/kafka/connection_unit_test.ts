@@ -421,33 +421,33 @@ test("publishes to a leaderless partition wait in order for up to 10 s, and do n
   await transport.close();
 });
 
-/** Returns the TLS warning for a URL query and client options, or `""` if there is none. */
-function tlsWarningOf(query: string, clientOptions: object): string {
-  return resolveOptions({ url: `kafka://h${query}`, clientOptions }).tlsWarning ?? "";
+/** Returns the TLS mistake for a URL query and client options, or `""` if there is none. */
+function tlsMistakeOf(query: string, clientOptions: object): string {
+  return resolveOptions({ url: `kafka://h${query}`, clientOptions }).tlsMistake ?? "";
 }
 
 for (const off of [undefined, null, false]) {
-  test(`clientOptions.ssl of ${off} causes a warning if the URL asks for TLS`, () => {
-    assert.match(tlsWarningOf("?ssl=true", { ssl: off }), /does not use TLS/);
+  test(`clientOptions.ssl of ${off} is a mistake if the URL asks for TLS`, () => {
+    assert.match(tlsMistakeOf("?ssl=true", { ssl: off }), /would not use TLS/);
   });
 
-  test(`clientOptions.ssl and tls of ${off} cause no warning if the URL does not ask for TLS`, () => {
-    assert.equal(tlsWarningOf("", { ssl: off, tls: off }), "");
+  test(`clientOptions.ssl and tls of ${off} are no mistake if the URL does not ask for TLS`, () => {
+    assert.equal(tlsMistakeOf("", { ssl: off, tls: off }), "");
   });
 }
 
-test("clientOptions.tls alone causes a warning that it has no effect", () => {
-  assert.match(tlsWarningOf("", { tls: true }), /'clientOptions.tls' has no effect/);
+test("clientOptions.tls alone is a mistake, because it has no effect", () => {
+  assert.match(tlsMistakeOf("", { tls: true }), /'clientOptions.tls' has no effect/);
 });
 
-test("a CA in clientOptions.tls causes a warning that points to clientOptions.ssl", () => {
-  assert.match(tlsWarningOf("?ssl=true", { tls: { ca: "pem" } }), /'clientOptions.ssl'/);
+test("a CA in clientOptions.tls is a mistake that points to clientOptions.ssl", () => {
+  assert.match(tlsMistakeOf("?ssl=true", { tls: { ca: "pem" } }), /'clientOptions.ssl'/);
 });
 
-test("clientOptions.tls of true causes no warning if the URL already turns TLS on", () => {
-  assert.equal(tlsWarningOf("?ssl=true", { tls: true }), "");
+test("clientOptions.tls of true is no mistake if the URL already turns TLS on", () => {
+  assert.equal(tlsMistakeOf("?ssl=true", { tls: true }), "");
 });
 
-test("a CA in clientOptions.ssl causes no warning", () => {
-  assert.equal(tlsWarningOf("?ssl=true", { ssl: { ca: "pem" } }), "");
+test("a CA in clientOptions.ssl is no mistake", () => {
+  assert.equal(tlsMistakeOf("?ssl=true", { ssl: { ca: "pem" } }), "");
 });

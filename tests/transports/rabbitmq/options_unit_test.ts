@@ -15,7 +15,7 @@ import { BabelQueueError } from "@bq/core";
 import { rabbitmq, type RabbitmqOptions } from "@bq/rabbitmq";
 import { rabbitmqPolicy, type RabbitmqPolicyOptions } from "../../../transports/rabbitmq/policy.ts";
 import { dial } from "../../../transports/rabbitmq/connection.ts";
-import { ignoredTlsWarning, resolveOptions } from "../../../transports/rabbitmq/options.ts";
+import { describeIgnoredTls, resolveOptions } from "../../../transports/rabbitmq/options.ts";
 import {
   delayQueueOf,
   DELAYS_MS,
@@ -354,25 +354,25 @@ test("'clientOptions' takes the option type of amqplib, and a wrong name does no
   rabbitmq({ clientOptions: { serverName: "broker" } });
 });
 
-function tlsWarningFor(options: object): string | undefined {
-  return ignoredTlsWarning(resolveOptions(options));
+function tlsMistakeFor(options: object): string | undefined {
+  return describeIgnoredTls(resolveOptions(options));
 }
 
 for (const key of ["ca", "cert", "key", "pfx", "servername", "tls"]) {
   const clientOptions = { [key]: "given" };
 
-  test(`clientOptions.${key} causes a TLS warning with the default amqp:// URL`, () => {
-    const warning = tlsWarningFor({ clientOptions });
+  test(`clientOptions.${key} is a mistake with the default amqp:// URL`, () => {
+    const warning = tlsMistakeFor({ clientOptions });
     assert.ok(warning?.includes(`'clientOptions.${key}'`), `the warning is: ${warning}`);
   });
 
-  test(`clientOptions.${key} causes no TLS warning with an amqps:// URL`, () => {
-    assert.equal(tlsWarningFor({ url: "amqps://localhost", clientOptions }), undefined);
+  test(`clientOptions.${key} is no mistake with an amqps:// URL`, () => {
+    assert.equal(tlsMistakeFor({ url: "amqps://localhost", clientOptions }), undefined);
   });
 
-  test(`an empty clientOptions.${key} causes no TLS warning`, () => {
+  test(`an empty clientOptions.${key} is no mistake`, () => {
     for (const empty of [undefined, null, false, "", []]) {
-      const warning = tlsWarningFor({ clientOptions: { [key]: empty, keepAlive: true } });
+      const warning = tlsMistakeFor({ clientOptions: { [key]: empty, keepAlive: true } });
       assert.equal(warning, undefined, `${JSON.stringify(empty)} caused the warning: ${warning}`);
     }
   });

@@ -188,11 +188,27 @@ export async function createMissing(
     const partitionCounts = await whenReady(systemClock, () => client.partitions(names));
     const missing = requiredTopics.filter(({ topic }) => !partitionCounts.has(topic));
     if (missing.length === 0) return;
-    await client.createTopics(missing);
+    const replicas = options.replicas ?? await chooseReplicas(client);
+    await client.createTopics(
+      missing.map((topic) => replicas === undefined ? topic : { ...topic, replicas }),
+    );
     await awaitTopics(client, missing.map(({ topic }) => topic));
   } catch (error) {
     throw toConnectionError(`create the topics of '${queues.join("', '")}'`, error);
   }
+}
+
+/**
+ * Returns one replica for each broker, at most three, because with Kafka's default of 1 a lost disk
+ * loses confirmed messages. Returns undefined to keep a higher default that an operator has chosen.
+ */
+async function chooseReplicas(client: KafkaClient): Promise<number | undefined> {
+  const brokerIds = await client.brokerIds?.() ?? [];
+  if (brokerIds.length < 2) return undefined;
+  // A hosted cluster may hide its settings.
+  const configured = await client.brokerSetting?.(brokerIds[0]!, "default.replication.factor")
+    .catch(() => undefined);
+  return Number(configured) > 1 ? undefined : Math.min(brokerIds.length, 3);
 }
 
 /**

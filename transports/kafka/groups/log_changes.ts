@@ -2,8 +2,8 @@
  * Decides where a consumer group member resumes a partition whose log has changed under it: records
  * were deleted, the log was truncated, or the topic was recreated. `Membership` calls it.
  *
- * Before Kafka 2.8, topics have no ids. A member then restarts from the beginning if the log ends
- * below the group's offset, and it can skip the first records of a recreated topic.
+ * A member restarts from the beginning if the log ends below the group's offset. Before Kafka 2.8,
+ * topics have no ids, so it can skip the first records of a recreated topic.
  *
  * @module
  */
@@ -47,18 +47,13 @@ export class LogChanges {
       );
       return low;
     }
-    const problem = `${label} ends at offset ${high}, below the group's offset ${offset}`;
-    // Kafka deletes a topic's commits along with the topic. So if only one id has been seen, the
-    // group's offset refers to this same log, and resuming at `low` would repeat handled records.
-    if (this.#idsByTopic.get(topic)?.size === 1) {
-      this.#warn(
-        `${problem}, which suggests that the log was truncated. The group is resuming at the ` +
-          "end of the log, so it skips any records already written since the truncation. To read " +
-          "the skipped records, stop the workers and then reset the group's offset",
-      );
-      return high;
-    }
-    this.#warn(`${problem}; the group is restarting at offset ${low}`);
+    // Records may have been written since the truncation, and nothing tells them from older ones.
+    // Contract: K10.
+    this.#warn(
+      `${label} ends at offset ${high}, below the group's offset ${offset}, which suggests that ` +
+        `the log was truncated. The group is restarting at offset ${low}, so records that it has ` +
+        "already handled may run again",
+    );
     return low;
   }
 }

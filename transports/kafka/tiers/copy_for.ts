@@ -34,3 +34,9 @@ export function isForAnother({ headers }: IncomingRecord, { topic, groupId }: Ad
   const copyFor = firstHeader(headers, HEADER.copyFor);
   return copyFor != null && copyFor.startsWith(`${topic}/`) && copyFor !== `${topic}/${groupId}`;
 }
+
+/** Returns the group to which a record for `topic` is addressed, or undefined if it is for all. */
+export function addressedGroupOf({ topic, headers }: OutgoingRecord): string | undefined {
+  const copyFor = firstHeader(headers, HEADER.copyFor);
+  return copyFor?.startsWith(`${topic}/`) ? copyFor.slice(topic.length + 1) : undefined;
+}

@@ -97,7 +97,7 @@ export function policyFaults(
   if (type === "stream" && role === "work") {
     addFault(
       "warning",
-      `'${name}' is a stream, so a worker on it skips messages, even while it is connected`,
+      `'${name}' is a stream, so a worker refuses to consume it`,
       "if workers consume it, use a quorum queue or a classic queue instead",
     );
   }

@@ -27,7 +27,6 @@ import { ChannelBudget } from "./channel_budget.ts";
 import { DelayQueueChoice, type QueueCalls } from "./delay_queues.ts";
 import { delayQueueOf, delayQueuesOf, RENEW_MS } from "./delays.ts";
 import {
-  conflictsWithStream,
   connectionError,
   differingArgument,
   differingMaxLength,
@@ -89,8 +88,6 @@ export class Queues {
   readonly #differingSettings: Map<string, string | undefined> = new Map();
   /** The `x-max-length` of each queue, if such a refused declaration revealed it. */
   readonly #maxLengths: Map<string, number | undefined> = new Map();
-  /** The queues that such a refused declaration revealed to be streams. */
-  readonly #streams: Set<string> = new Set();
   /** The results that `describeSparingly` has cached for missing or forbidden queues. */
   readonly #refusals: Map<string, { answer: ReturnType<Queues["describe"]>; untilMs: number }> =
     new Map();
@@ -222,7 +219,6 @@ export class Queues {
       // 406 is PRECONDITION_FAILED: the queue exists with other settings.
       if (replyCodeOf(error) === 406) this.#differingSettings.set(queue, differingArgument(error));
       this.#maxLengths.set(queue, differingMaxLength(error));
-      if (conflictsWithStream(error)) this.#streams.add(queue);
     }
     return this.#differingSettings.get(queue);
   }
@@ -235,14 +231,6 @@ export class Queues {
   /** Returns a queue's `x-max-length`, if that is the mismatch that `differenceOf` found. */
   maxLengthOf(queue: string): number | undefined {
     return this.#maxLengths.get(queue);
-  }
-
-  /**
-   * Returns true if `arguments` declares a stream, or `differenceOf` found one. A refusal names only
-   * one mismatch, so an argument such as `x-max-length-bytes` hides the queue's type.
-   */
-  isKnownStream(queue: string): boolean {
-    return this.#streams.has(queue) || this.#argumentsFor(false)["x-queue-type"] === "stream";
   }
 
   /** Like `count`, but rejects if the queue does not reply within a few seconds. */

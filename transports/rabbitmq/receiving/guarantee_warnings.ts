@@ -54,17 +54,6 @@ export class GuaranteeWarnings {
     }
   }
 
-  /** Warns that a worker skips messages on a stream. */
-  warnOfStream(queue: string): void {
-    if (!this.#isFirstTime(`stream ${queue}`)) return;
-    this.#warn(
-      "rabbitmqStream",
-      `'${queue}' is a stream, so the worker skips messages. Each new consumer starts at the ` +
-        "stream's end, and the worker creates one whenever it starts, reconnects, resumes or " +
-        "adjusts its prefetch. Use a quorum queue or a classic queue",
-    );
-  }
-
   /**
    * Warns that `fair` overrides a fixed `prefetch` on a queue whose settings are unknown. Changing
    * the prefetch replaces the consumer, which would delete the queue if it has auto-delete.

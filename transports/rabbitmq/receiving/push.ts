@@ -63,6 +63,12 @@ const PREFETCH_AFTER_REQUEUE = 32;
  */
 const REPLACEMENT_PRIORITY = 1;
 
+/**
+ * The broker's own default. It is sent explicitly because only a stream refuses it. On a stream,
+ * each new consumer starts at the end, so a worker would skip messages.
+ */
+const DEFAULT_PRIORITY = 0;
+
 /** An AMQP consumer that is registered with the broker. */
 interface Registration {
   readonly tag: string;
@@ -224,13 +230,13 @@ export class PushConsumer extends Consumer {
   async #register(
     consumerChannel: ConsumerChannel,
     prefetch: number,
-    options: { readonly priority?: number } = {},
+    priority: number = DEFAULT_PRIORITY,
   ): Promise<void> {
     const afterTag = this.#lastTag;
     const { consumerTag: tag } = await consumerChannel.channel.consume(
       this.setup.book.queue,
       (message) => this.#onMessage(message, consumerChannel),
-      options,
+      { priority },
     );
     if (consumerChannel === this.current) this.#consumer = { tag, prefetch, afterTag };
   }
@@ -258,8 +264,8 @@ export class PushConsumer extends Consumer {
         return;
       }
       if (this.#isSingleActive) this.#warnIfPriorityIgnored();
-      const options = this.#isSingleActive ? { priority: REPLACEMENT_PRIORITY } : {};
-      await this.#register(consumerChannel, prefetch, options);
+      const priority = this.#isSingleActive ? REPLACEMENT_PRIORITY : DEFAULT_PRIORITY;
+      await this.#register(consumerChannel, prefetch, priority);
       await consumerChannel.channel.cancel(oldConsumer.tag);
     } finally {
       consumerChannel.acks.release();

@@ -115,7 +115,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
   );
 
   testWithQueue(
-    "if the log ends below the committed offset, a worker warns and resumes at the end",
+    "if the log ends below the committed offset, a worker warns and reads it again",
     async (group, queue) => {
       await write(group, queue, numbersFrom(0, 10));
       await setOffsetAndTrimLog(group.groupId, queue, { offset: 50, low: 0 });
@@ -123,7 +123,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
       await waitForCommit(group, queue, 10n);
       await write(group, queue, [10]);
       await waitForCommit(group, queue, 11n);
-      assert.deepEqual(handled, [10]);
+      assert.deepEqual(handled, numbersFrom(0, 11));
       assert.match(topicWarnings(), /ends at offset 10, below the group's offset 50/);
     },
   );

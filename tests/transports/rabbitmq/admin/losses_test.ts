@@ -212,24 +212,6 @@ it(
 );
 
 it(
-  "a subscription to a stream skips the messages that were published before it started",
-  async (transport, admin) => {
-    await admin.declare("skipped", { "x-queue-type": "stream" });
-    await admin.put("skipped", "earlier");
-    const { signal: receiving } = new AbortController();
-    const subscription = await transport.subscribe("skipped", {
-      prefetch: 1,
-      receiving,
-      lost() {},
-    });
-    await admin.put("skipped", "later");
-    const [first] = await subscription.receive(1, 30_000);
-    assert.equal(new TextDecoder().decode(first!.body), "later");
-    await subscription.close();
-  },
-);
-
-it(
   "diagnose() warns of a stream, even if a size limit hides its type from AMQP",
   async (transport, admin) => {
     await admin.declare("limited", { "x-queue-type": "stream", "x-max-length-bytes": 1e9 });

@@ -219,11 +219,11 @@ it("'credentials' overrides the login in the URL, with a warning", async (fixtur
   assert.deepEqual(events, [{ type: "warning", code: "setting", message }, { type: "connected" }]);
 });
 
-it("TLS options with an amqp:// URL cause one warning, and the connection stays unencrypted", async (fixture) => {
-  const { events } = await fixture.open({ clientOptions: { cert: "public", key: "secret" } });
-  const message = "the connection is not encrypted, because amqp:// ignores " +
-    "'clientOptions.cert', 'clientOptions.key'; for TLS, use a URL with amqps://";
-  assert.deepEqual(events, [{ type: "warning", code: "setting", message }, { type: "connected" }]);
+it("TLS options with an amqp:// URL are refused", async (fixture) => {
+  await assert.rejects(fixture.open({ clientOptions: { cert: "public", key: "secret" } }), {
+    code: "invalid_option",
+    message: /amqp:\/\/ ignores 'clientOptions.cert', 'clientOptions.key'; for TLS, use a URL with/,
+  });
 });
 
 it("if the 'credentials' function throws, the dial fails and the next dial calls it again", async (fixture) => {

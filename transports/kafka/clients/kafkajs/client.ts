@@ -70,6 +70,7 @@ import { replicationFactorOf } from "../replication.ts";
 const NO_COMPRESSION = 0;
 /** The resource type of a topic in a `DescribeConfigs` request. */
 const TOPIC_RESOURCE = 2;
+const BROKER_RESOURCE = 4;
 /** Metadata is refreshed every 30 s, so that new partitions come into use. */
 const CLUSTER_OPTIONS = { allowAutoTopicCreation: false, metadataMaxAge: 30_000 };
 
@@ -317,6 +318,23 @@ export class Kafkajs implements KafkaClient {
         resourceName,
         new Map(configEntries.map(({ configName, configValue }) => [configName, configValue])),
       ]));
+    });
+  }
+
+  async brokerIds(): Promise<readonly number[]> {
+    const cluster = await this.#admins.runOnNewClient(async (admin) =>
+      await admin.describeCluster?.()
+    );
+    return cluster?.brokers.map(({ nodeId }) => nodeId) ?? [];
+  }
+
+  brokerSetting(brokerId: number, name: string): Promise<string | undefined> {
+    return this.#admins.runOnNewClient(async (admin) => {
+      const { resources } = await admin.describeConfigs({
+        includeSynonyms: false,
+        resources: [{ type: BROKER_RESOURCE, name: `${brokerId}` }],
+      });
+      return resources[0]?.configEntries.find(({ configName }) => configName === name)?.configValue;
     });
   }
 

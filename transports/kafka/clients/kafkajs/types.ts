@@ -116,8 +116,8 @@ export interface KafkajsAdmin {
   fetchTopicMetadata(options?: { topics: string[] }): Promise<{
     topics: { name: string; partitions: { replicas?: readonly number[] }[] }[];
   }>;
-  /** Lists the brokers. The transport calls it only to check that a broker answers. */
-  describeCluster?(): Promise<unknown>;
+  /** Lists the brokers. */
+  describeCluster?(): Promise<{ brokers: readonly { nodeId: number }[] }>;
   /** Returns the offset range of each partition. */
   fetchTopicOffsets(
     topic: string,

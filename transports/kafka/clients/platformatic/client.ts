@@ -78,6 +78,7 @@ export interface PlatformaticOptions {
 }
 
 const TOPIC_RESOURCE_TYPE = 2;
+const BROKER_RESOURCE_TYPE = 4;
 /** The library requires a group id for every consumer. Readers never join this group. */
 const READER_GROUP_ID = "babelqueue-reader";
 /** The library's default for `requestTimeout`. */
@@ -377,6 +378,18 @@ class Platformatic implements KafkaClient {
       resourceName,
       new Map(configs.map(({ name, value }) => [name, value ?? ""])),
     ]));
+  }
+
+  async brokerIds(): Promise<readonly number[]> {
+    const admin = await this.#getAdmin();
+    return [...(await admin.metadata({ topics: [], forceUpdate: true })).brokers.keys()];
+  }
+
+  async brokerSetting(brokerId: number, name: string): Promise<string | undefined> {
+    const admin = await this.#getAdmin();
+    const resources = [{ resourceType: BROKER_RESOURCE_TYPE, resourceName: `${brokerId}` }];
+    const [result] = await admin.describeConfigs({ resources } as never);
+    return result?.configs.find((setting) => setting.name === name)?.value ?? undefined;
   }
 
   async createTopics(topics: readonly NewTopic[]): Promise<void> {

@@ -6,6 +6,9 @@
  *    Any other message is acknowledged by the worker that receives it.
  * 3. The record gets `isDropped`, after which the id can be used for a new job.
  *
+ * If the message is never dropped, the record expires after a week like any other, and its id is
+ * free again. But it stays in the store for a year, to stop messages created before that expiry.
+ *
  * Several messages can carry one id, for example if the outbox publishes a row twice. After a
  * cancel, a message's `created_at` shows whether it is a new job or a duplicate that must not run.
  *
@@ -102,6 +105,11 @@ export async function markDropped(
 export function isNewJobAfterCancel(record: JobRecord | undefined, body: Uint8Array): boolean {
   return record?.state === "cancelled" && !precedesCancel(record, body) &&
     (readCreatedAt(body) ?? 0) > (record.droppedCreatedAt ?? Infinity);
+}
+
+/** Returns true if a message was created while a cancelled record, now expired, held its id. */
+export function precedesExpiry({ expiresAtMs }: JobRecord, body: Uint8Array): boolean {
+  return (readCreatedAt(body) ?? Infinity) < expiresAtMs;
 }
 
 /**

@@ -11,8 +11,8 @@
  */
 
 import { cancelJob, dropIfStillTimer } from "./cancelling.ts";
-import { type Groups, partIdsOf } from "./groups.ts";
-import { isFinal, type JobRecord } from "./record_format.ts";
+import { Groups, partIdsOf } from "./groups.ts";
+import { isFinal, type JobRecord, withoutHandlerData } from "./record_format.ts";
 import type { Edit, Records } from "./record_store.ts";
 
 /**
@@ -20,31 +20,53 @@ import type { Edit, Records } from "./record_store.ts";
  * may still store a result. If a call fails partway, calling again completes it.
  */
 export async function eraseJob(records: Records, groups: Groups, id: string): Promise<boolean> {
-  // Requests that pass the same object as their key may be batched into one call of the store.
-  const batchKey = {};
-
-  /** Erases one record and returns what remains. A part's `parent` is read if it is not passed. */
-  async function eraseRecord(id: string, parent?: JobRecord): Promise<JobRecord | undefined> {
-    const storedJob = await records.read(id, batchKey);
-    if (storedJob.record === undefined) return undefined;
-    const { state, parentId } = storedJob.record;
-    if (!isFinal(state)) await cancelJob(records, groups, id);
-    else if (mayStillRun(storedJob.record)) await dropIfStillTimer(records, id, storedJob);
-    if (parentId !== undefined) parent ??= (await records.read(parentId)).record;
-    const eraseIfFinal: Edit = (record) =>
-      record && isFinal(record.state)
-        ? { record: withoutHandlerData(record, parent, records.now()) }
-        : undefined;
-    return (await records.change(id, eraseIfFinal, undefined, batchKey)).record;
-  }
-
   // Erase the parent first, so that it cannot be retried once a part has lost its result.
-  const job = await eraseRecord(id);
+  const job = await eraseRecord(records, groups, id, {});
   if (job === undefined) return true;
   await groups.recordPartChange(id, job);
-  const partIds = job.group ? partIdsOf(job.group) : [];
-  const parts = await Promise.all(partIds.map((partId) => eraseRecord(partId, job)));
-  return ![job, ...parts].some(mayStillRun);
+  return ![job, ...await eraseParts(records, groups, job)].some(mayStillRun);
+}
+
+/**
+ * Erases the parts of a failed or cancelled job whose id has just been restarted. The new record
+ * does not name them, so a later `erase` would miss them.
+ */
+export async function eraseReplacedParts(
+  records: Records,
+  replaced: JobRecord | undefined,
+): Promise<void> {
+  if (replaced?.group === undefined || replaced.state === "done") return;
+  await eraseParts(records, new Groups(records), replaced);
+}
+
+function eraseParts(
+  records: Records,
+  groups: Groups,
+  parent: JobRecord,
+): Promise<(JobRecord | undefined)[]> {
+  // Requests that pass the same object as their key may be batched into one call of the store.
+  const batchKey = {};
+  const partIds = parent.group ? partIdsOf(parent.group) : [];
+  return Promise.all(partIds.map((id) => eraseRecord(records, groups, id, batchKey, parent)));
+}
+
+/** Erases one record and returns what remains. A part's `parent` is read if it is not passed. */
+async function eraseRecord(
+  records: Records,
+  groups: Groups,
+  id: string,
+  batchKey: object,
+  parent?: JobRecord,
+): Promise<JobRecord | undefined> {
+  const storedJob = await records.read(id, batchKey);
+  if (storedJob.record === undefined) return undefined;
+  const { state, parentId } = storedJob.record;
+  if (!isFinal(state)) await cancelJob(records, groups, id);
+  else if (mayStillRun(storedJob.record)) await dropIfStillTimer(records, id, storedJob);
+  if (parentId !== undefined) parent ??= (await records.read(parentId)).record;
+  const eraseIfFinal: Edit = (record) =>
+    record && isFinal(record.state) ? { record: erased(record, parent, records.now()) } : undefined;
+  return (await records.change(id, eraseIfFinal, undefined, batchKey)).record;
 }
 
 /** A cancelled job's handler may be running until its message is gone, which `isDropped` shows. */
@@ -54,20 +76,12 @@ function mayStillRun(record: JobRecord | undefined): boolean {
 }
 
 /** Returns a finished record without its handler's data. The state may become `cancelled`. */
-function withoutHandlerData(
+function erased(
   record: JobRecord,
   parent: JobRecord | undefined,
   nowMs: number,
 ): JobRecord {
-  const {
-    result: _result,
-    resultError: _resultError,
-    progress: _progress,
-    lastProgress: _lastProgress,
-    error: _error,
-    cause: _cause,
-    ...erasedRecord
-  } = record;
+  const erasedRecord = { ...withoutHandlerData(record) };
   if (mayStillRun(record)) return erasedRecord;
   // The parts of a done job expire with that job, although their own `expiresAtMs` is later. This
   // write would reset a part's expiry to `expiresAtMs`, so lower it to the parent's.

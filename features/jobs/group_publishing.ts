@@ -11,6 +11,7 @@ import { queueOf } from "../../runtime/api/message.ts";
 import type { PublishOptions } from "../../runtime/api/publish_options.ts";
 import { reportThrown, rethrowWithIndex } from "../../runtime/publish/publish_errors.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
+import { eraseReplacedParts } from "./erasing.ts";
 import {
   DEFAULT_DEADLINE_MS,
   initialDeadline,
@@ -69,12 +70,19 @@ export class GroupPublisher {
       throw error;
     };
     const throwWriteError = (error: Error): never => reportAndThrow(toPublishError(error, records));
-    // The loop repeats only if another writer changes the parent's record first.
+    let mustAwaitReplicas = records.link.calls.waitsForReplicas;
+    // The loop repeats if another writer changes the parent's record first, and once for replicas.
     while (true) {
-      const existingJob = options.messageId === undefined
+      const existingJob: VersionedRecord = options.messageId === undefined
         ? {}
         : await records.read(id).catch(reportAndThrow);
       const startsNewJob = shouldStart(prepared, existingJob.record, restart);
+      if (!startsNewJob && mustAwaitReplicas) {
+        // A master that is cut off may be the only server with this record.
+        await records.awaitReplicas(id, existingJob.version!).catch(throwWriteError);
+        mustAwaitReplicas = false;
+        continue;
+      }
       if (!startsNewJob && isFinal(existingJob.record?.state)) return id;
       const group = startsNewJob ? newGroup(after.length) : existingJob.record!.group;
       if (group?.total !== after.length) {
@@ -120,6 +128,8 @@ export class GroupPublisher {
       if (parentWrite) {
         const written = await records.replace(id, existingJob, parentWrite).catch(throwWriteError);
         if (written === undefined) continue;
+        // The parent is stored, so a failure here must not keep its parts from being stored.
+        await eraseReplacedParts(records, existingJob.record).catch(() => {});
       }
       // One key lets the writes be batched. Each expects no record (`{}`), so a part that an
       // earlier publish has stored stays as it is.
@@ -155,7 +165,7 @@ export class GroupPublisher {
     const record = buildWaitingRecord(records, prepared, timer.dueAtMs, {
       timerId: timer.id,
       group,
-      ...inheritedFields(existingJob.record, prepared),
+      ...inheritedFields(existingJob, prepared),
     });
     return { record, timers: [timer] };
   }

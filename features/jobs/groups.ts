@@ -27,9 +27,11 @@ import {
   type Group,
   isFinal,
   type JobRecord,
+  type Retention,
   statusOf,
   UNFINISHED_RETENTION_MS,
 } from "./record_format.ts";
+import type { TimerVersion } from "../companion/store/store.ts";
 import type { Edit, Records, VersionedRecord, Write } from "./record_store.ts";
 import type { JobState, JobStatus } from "./types.ts";
 
@@ -286,13 +288,27 @@ export class Groups {
 
   /**
    * Makes the records of done and failed parts expire with their parent's record. The store keeps a
-   * record as a timer that is due at its expiry, so `postpone` sets the new time.
+   * record as a timer that is due at its expiry, so `postpone` sets the new time. A failed part
+   * instead gets `keepFailedMs`, if that ends later.
    */
-  async expireParts({ group, expiresAtMs }: JobRecord): Promise<void> {
+  async expireParts(
+    { group, expiresAtMs }: JobRecord,
+    { keepFailedMs = 0 }: Retention,
+  ): Promise<void> {
     const records = this.#records;
-    const recordRefs = (await this.#readParts(group))
-      .filter(({ record }) => record?.state === "done" || record?.state === "failed")
-      .map(({ id, version }) => records.refOf(id, version!));
+    const recordRefs: TimerVersion[] = [];
+    const keptParts: Promise<unknown>[] = [];
+    const batchKey = {};
+    for (const part of await this.#readParts(group)) {
+      const { id, record, version } = part;
+      if (record?.state !== "done" && record?.state !== "failed") continue;
+      const keptUntilMs = record.updatedAtMs + Math.ceil(keepFailedMs);
+      if (record.state === "failed" && keptUntilMs > expiresAtMs) {
+        const kept = { ...record, outlivesParent: true, expiresAtMs: keptUntilMs } as const;
+        keptParts.push(records.replace(id, part, { record: kept }, batchKey, true));
+      } else recordRefs.push(records.refOf(id, version!));
+    }
+    await Promise.all(keptParts);
     while (recordRefs.length > 0) {
       const batch = recordRefs.splice(0, EXPIRY_BATCH_SIZE);
       await records.call(

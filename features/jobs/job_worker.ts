@@ -29,7 +29,12 @@ import type { MessageContext, WaitingJobs } from "../../runtime/api/context.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import { isFinalFailure, requestedDelayMs } from "../../runtime/delivery/decide.ts";
 import { PartialOutageError, toDependencyError } from "../../runtime/delivery/outage.ts";
-import { inheritedCancelTime, isNewJobAfterCancel, markDropped } from "./cancelling.ts";
+import {
+  inheritedCancelTime,
+  isNewJobAfterCancel,
+  markDropped,
+  precedesExpiry,
+} from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
 import { JobRun, type RunChange } from "./job_run.ts";
 import {
@@ -42,7 +47,9 @@ import {
   type Retention,
   toStorable,
   toStoredMessage,
+  UNFINISHED_RETENTION_MS,
 } from "./record_format.ts";
+import { eraseReplacedParts } from "./erasing.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import { REDRIVE_WAIT_MS, waitForRedrivenParts } from "./redrive_wait.ts";
 import { StartReads } from "./start_reads.ts";
@@ -183,6 +190,7 @@ export class JobWorker {
       throw error;
     });
     this.#hasLastReadFailed = false;
+    if (job.expiredCancel) job = await this.#applyExpiredCancel(ctx, job, job.expiredCancel);
     if (job.record?.state === "cancelled") job = await this.#restartIfNewMessage(ctx, job);
     const run = new JobRun(this.#records, ctx, job, this.#retention);
     this.#jobRuns.set(ctx["~run"], run);
@@ -198,20 +206,41 @@ export class JobWorker {
   }
 
   /** Replaces a cancelled record with a `waiting` one if this message is a new job with that id. */
-  #restartIfNewMessage(ctx: MessageContext, job: VersionedRecord): Promise<VersionedRecord> {
-    const { messageId, queue, urn, delivery: { body } } = ctx;
-    return this.#records.change(messageId, (record) => {
-      if (!isNewJobAfterCancel(record, body)) return undefined;
-      const restartedRecord = {
-        state: "waiting",
-        attempt: 0,
-        queue,
-        urn,
-        cancelledAtMs: inheritedCancelTime(record, body),
-        updatedAtMs: this.#records.now(),
-      } as const;
-      return { record: { ...restartedRecord, expiresAtMs: expiryOf(restartedRecord) } };
+  async #restartIfNewMessage(ctx: MessageContext, job: VersionedRecord): Promise<VersionedRecord> {
+    let replaced: JobRecord | undefined;
+    const restartedJob = await this.#records.change(ctx.messageId, (record) => {
+      replaced = isNewJobAfterCancel(record, ctx.delivery.body) ? record : undefined;
+      return replaced && { record: this.#buildRestartedRecord(ctx, replaced) };
     }, job);
+    await eraseReplacedParts(this.#records, replaced);
+    return restartedJob;
+  }
+
+  /**
+   * Renews an expired cancel for a message that it concerns. A later message is a new job, which
+   * inherits the time of the cancel, so that the cancelled message still does not run.
+   */
+  #applyExpiredCancel(
+    ctx: MessageContext,
+    job: VersionedRecord,
+    cancelled: JobRecord,
+  ): Promise<VersionedRecord> {
+    const record = precedesExpiry(cancelled, ctx.delivery.body)
+      ? { ...cancelled, expiresAtMs: this.#records.now() + UNFINISHED_RETENTION_MS }
+      : this.#buildRestartedRecord(ctx, cancelled);
+    return this.#records.change(ctx.messageId, (current) => current ? undefined : { record }, job);
+  }
+
+  #buildRestartedRecord({ queue, urn, delivery }: MessageContext, cancelled: JobRecord): JobRecord {
+    const record = {
+      state: "waiting",
+      attempt: 0,
+      queue,
+      urn,
+      cancelledAtMs: inheritedCancelTime(cancelled, delivery.body),
+      updatedAtMs: this.#records.now(),
+    } as const;
+    return { ...record, expiresAtMs: expiryOf(record) };
   }
 
   /** Runs the plugins and the handler. Rethrows their error, unless the job was cancelled. */
@@ -312,7 +341,7 @@ export class JobWorker {
       });
     } else if (record.group && record.state === "done") {
       // If this fails, the parts merely expire later.
-      await this.#groups.expireParts(record).catch(() => {});
+      await this.#groups.expireParts(record, this.#retention).catch(() => {});
     }
   }
 

@@ -88,11 +88,11 @@ export function buildWaitingRecord(
 
 /** Returns the fields that a restarted job takes from the record which it replaces. */
 export function inheritedFields(
-  oldRecord: JobRecord | undefined,
+  { record: oldRecord, expiredCancel }: VersionedRecord,
   prepared: PreparedMessage,
 ): Partial<JobRecord> {
   return {
-    cancelledAtMs: inheritedCancelTime(oldRecord, prepared.body),
+    cancelledAtMs: inheritedCancelTime(oldRecord ?? expiredCancel, prepared.body),
     previous: oldRecord && prepared.messageVersion ? statusOf(prepared.id, oldRecord) : undefined,
   };
 }

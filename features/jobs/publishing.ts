@@ -33,6 +33,7 @@ import {
 import { withTimeout } from "../../internal/util/timeouts.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
 import { acceptAnyValue, PUBLISH_CHECKS } from "../../runtime/api/publish_options.ts";
+import { eraseReplacedParts } from "./erasing.ts";
 import { DirectSends } from "./direct_sends.ts";
 import {
   buildTimer,
@@ -158,7 +159,7 @@ export class JobPublisher {
         const timers = hasGivenId ? [buildTimer(records, prepared, timerDueAtMs, existingJob)] : [];
         const record = buildWaitingRecord(records, prepared, dueAtMs, {
           timerId: route === "timer" ? timers[0]!.id : undefined,
-          ...inheritedFields(existingJob.record, prepared),
+          ...inheritedFields(existingJob, prepared),
         });
         const storedJob = await records.replace(id, existingJob, { record, timers }).catch(
           (error) => {
@@ -167,7 +168,10 @@ export class JobPublisher {
           },
         );
         if (storedJob === undefined) continue;
-        if (route === "timer") return;
+        if (route === "timer") {
+          // The job is stored, so a failure here must not fail the publish.
+          return await eraseReplacedParts(records, existingJob.record).catch(() => {});
+        }
         if (route === "direct") {
           const { queue, body, headers } = prepared;
           const message = {

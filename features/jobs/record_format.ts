@@ -25,6 +25,9 @@ import type { JobsOptions, JobState, JobStatus } from "./types.ts";
 /** Unfinished and cancelled records are kept this long past the due time, to outlast a backlog. */
 export const UNFINISHED_RETENTION_MS: number = 7 * 86_400_000;
 
+/** How long after its expiry a cancelled record still stops a message that was never dropped. */
+const EXPIRED_CANCEL_RETENTION_MS = 365 * 86_400_000;
+
 /** The default of the option `keepMs`: how long a finished job's record is kept. */
 export const DEFAULT_KEEP_MS = 3_600_000;
 
@@ -95,6 +98,8 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly group?: Group | undefined;
   /** For a part: the id of the job that waits for it. */
   readonly parentId?: string | undefined;
+  /** For a failed part of a done parent: true if it is kept, and may be retried, without it. */
+  readonly outlivesParent?: true;
 }
 
 /** What a handler's return leaves in the record. Neither field is set if it returned nothing. */
@@ -128,6 +133,28 @@ export function expiryOf(
   return usesKeepOptions
     ? updatedAtMs + Math.ceil(state === "failed" ? keepFailedMs : keepMs)
     : Math.max(expiresAtMs, updatedAtMs + UNFINISHED_RETENTION_MS);
+}
+
+/**
+ * Returns the time until which an expired record must stay in the store. Only a cancelled job whose
+ * message may still be waiting outlasts its expiry.
+ */
+export function keptUntilMs({ state, isDropped, expiresAtMs }: JobRecord): number {
+  return expiresAtMs + (state === "cancelled" && !isDropped ? EXPIRED_CANCEL_RETENTION_MS : 0);
+}
+
+/** Returns a record without the data that came from its handler. */
+export function withoutHandlerData(record: JobRecord): JobRecord {
+  const {
+    result: _result,
+    resultError: _resultError,
+    progress: _progress,
+    lastProgress: _lastProgress,
+    error: _error,
+    cause: _cause,
+    ...otherFields
+  } = record;
+  return otherFields;
 }
 
 export function encodeRecord(record: JobRecord): Uint8Array {

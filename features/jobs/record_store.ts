@@ -24,7 +24,14 @@ import type { CallKind } from "../companion/store/call_kinds.ts";
 import { CallBatcher } from "../companion/store/call_line.ts";
 import type { Link } from "../companion/link.ts";
 import type { CompanionStore, StoredTimer, TimerSwap } from "../companion/store/store.ts";
-import { decodeRecord, encodeRecord, type JobRecord, recordIdOf } from "./record_format.ts";
+import {
+  decodeRecord,
+  encodeRecord,
+  type JobRecord,
+  keptUntilMs,
+  recordIdOf,
+  withoutHandlerData,
+} from "./record_format.ts";
 
 /** The interval at which running jobs store progress, and at which records are polled. */
 const POLL_INTERVAL_MS = 250;
@@ -42,6 +49,8 @@ const MAX_SWEEP_BYTES = 4_194_304;
 export interface VersionedRecord {
   readonly record?: JobRecord | undefined;
   readonly version?: string | undefined;
+  /** An expired record of a cancelled job whose message may still arrive. See `cancelling.ts`. */
+  readonly expiredCancel?: JobRecord;
 }
 
 /** A record or a message, as the store returns it by id. */
@@ -126,8 +135,14 @@ export class Records {
   /** Decodes the entry of a job. */
   toRecord(entry: StoredEntry | undefined): VersionedRecord {
     const record = entry && decodeRecord(entry.data);
-    const isLive = record !== undefined && record.expiresAtMs > this.now();
-    return { record: isLive ? record : undefined, version: entry?.version };
+    const version = entry?.version;
+    const nowMs = this.now();
+    if (record === undefined || record.expiresAtMs > nowMs) return { record, version };
+    return {
+      record: undefined,
+      version,
+      ...(keptUntilMs(record) > nowMs && { expiredCancel: record }),
+    };
   }
 
   /** Reads any entry of the store, whether it holds a record or a message. */
@@ -272,9 +287,38 @@ export class Records {
         (store, signal) => store.claim(claim, signal),
       );
       if (timers.length === 0) return;
+      const swaps = timers.flatMap((entry) => this.#planKeepingCancel(entry) ?? []);
+      if (swaps.length > 0) {
+        await this.call("store jobs", (store, signal) => store.swap(swaps, signal, true));
+      }
+      // A record that was kept has a new version, so this does not remove it.
       await this.call("remove jobs", (store, signal) => store.remove(timers, signal));
       if (nextDueAtMs > nowMs) return;
     }
+  }
+
+  /** Returns the write that keeps an expired record, if it must still stop its job's message. */
+  #planKeepingCancel(entry: StoredEntry): TimerSwap | undefined {
+    const { expiredCancel } = this.toRecord(entry);
+    if (expiredCancel === undefined) return undefined;
+    const { id, queue, version } = entry;
+    const kept = {
+      id,
+      queue,
+      version: this.link.writer.nextId(),
+      dueAtMs: keptUntilMs(expiredCancel),
+      data: encodeRecord(withoutHandlerData(expiredCancel)),
+    };
+    return { expected: { id, queue, version }, timers: [kept] };
+  }
+
+  /**
+   * Resolves when the replicas have a record that was just read. It is a swap that writes nothing,
+   * after which the store waits for its replicas.
+   */
+  async awaitReplicas(id: string, version: string): Promise<void> {
+    const swap = { expected: this.refOf(id, version), timers: [] };
+    await this.call("store jobs", (store, signal) => store.swap([swap], signal));
   }
 
   #toTimerId(id: string): string {

@@ -79,7 +79,7 @@ export async function retryJob(
     }
     if (record?.parentId !== undefined) {
       const parent = await records.read(record.parentId, batchKey);
-      if (!isPartOf(id, parent.record)) return "changed";
+      if (!record.outlivesParent && !isPartOf(id, parent.record)) return "changed";
       // Update the parent first. If the process dies between the two writes, the part is still
       // `failed`, and the operator can retry it again.
       await groups.recordPartChange(id, { ...record, state: "waiting" });

@@ -32,6 +32,20 @@ async function messagesInState(crew: Crew, wanted: string) {
     .map(({ body, headers }) => ({ ...JSON.parse(textOf(body)), headers }));
 }
 
+crewTest("a schedule is late only once its tick is overdue by 60 s", async (crew) => {
+  const declaredAtMs = Date.UTC(2030, 0, 1);
+  const script = crew.client("script", { clock: fakeClock(declaredAtMs) });
+  const dueAtMs = declaredAtMs + 1_000;
+  await script.schedule("sync", { nextRun: () => new Date(dueAtMs) }, ORDER, {});
+  await script.close();
+  const isLateAfter = async (overdueMs: number): Promise<boolean> => {
+    const bq = crew.client("operator", { clock: fakeClock(dueAtMs + overdueMs) });
+    const { status, further } = (await statuses(bq))[0]!;
+    return [status, ...further].some(({ condition }) => condition === "scheduleLate");
+  };
+  assert.deepEqual([await isLateAfter(59_000), await isLateAfter(61_000)], [false, true]);
+});
+
 crewTest("a late schedule is reported by statuses(), diagnose() and the metrics", async (crew) => {
   // A script declared the schedule 3.5 days ago and exited, and its stored tick is gone.
   const script = crew.client("script", { clock: fakeClock(Date.now() - 3.5 * DAY_MS) });

@@ -86,6 +86,8 @@ export class Declaration {
    */
   #rankMs: number | undefined;
   #isFirstReview = true;
+  /** True if this instance has declared the name before, and so may change it in any way. */
+  replacesOwn = false;
   /** Since when the record has differed from this declaration, or `Infinity` while it agrees. */
   #disagreesSinceMs = Infinity;
   #hasEverDisagreed = false;
@@ -227,6 +229,22 @@ export class Declaration {
     this.#parts.host.emit({ level: "warn", type: "warning", code: "companionClock", message });
   }
 
+  /**
+   * Throws if an instance's first declaration would take the name of an unrelated schedule. A deploy
+   * may change the URN or the queue, but if both differ, another service probably uses the name.
+   *
+   * @param queue The queue after the definition and the plugins.
+   */
+  #assertNameIsFree(record: ScheduleRecord | undefined, queue: string): void {
+    if (!this.#isFirstReview || this.replacesOwn || record === undefined || record.ended) return;
+    if (record.urn === this.#urn || record.queue === queue) return;
+    throw new BabelQueueError(
+      "invalid_option",
+      `Cannot declare the schedule '${this.name}': that name already publishes '${record.urn}' to ` +
+        `'${record.queue}', which would stop. Choose another name, or call unschedule() first`,
+    );
+  }
+
   /** Warns once if the disagreement outlasts a deploy, or if both the queue and the URN differ. */
   #recordDisagreement({ queue, urn }: ScheduleRecord, nowMs: number): void {
     this.#disagreesSinceMs = Math.min(this.#disagreesSinceMs, nowMs);
@@ -279,6 +297,7 @@ export class Declaration {
     // `publishInto` runs the plugins and encodes the tick, then calls this function instead of
     // sending it. The result "unsent" reports that no tick was stored.
     const write: Parameters<ClientInternals["publishInto"]>[0] = async ({ queue, ...encoded }) => {
+      this.#assertNameIsFree(stored?.record, queue);
       const body = withMeta(encoded.body, DUE_MEMBER, nextAtMs ?? 0);
       const tick = { ...writer.timerOf(queue, { ...encoded, body }, nextAtMs ?? 0, {}), id };
       const record: ScheduleRecord = {

@@ -67,6 +67,7 @@ export class Scheduler {
     }
     const untilMs = this.#parts.host.clock.elapsed() + START_TIMEOUT_MS;
     await this.#serialize(name, async () => {
+      declaration.replacesOwn = this.#declarations.has(name);
       const atMs = await within(ROOT_CONTEXT, () => this.#firstReview(declaration, untilMs));
       this.#stopReviews(name);
       this.#declarations.set(name, declaration);

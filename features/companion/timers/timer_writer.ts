@@ -8,6 +8,7 @@
  * @module
  */
 
+import { BabelQueueError } from "../../../core/errors.ts";
 import { asError, codeOf } from "../../../core/thrown.ts";
 import { uuid } from "../../../core/uuid.ts";
 import { VERSION_MEMBER } from "../../../internal/util/message_version.ts";
@@ -20,7 +21,13 @@ import { runningVersionOf } from "./running_versions.ts";
 import type { StoredTimer } from "../store/store.ts";
 import { afterOtherCall, isUncertain, type StoreCalls } from "../store/store_calls.ts";
 import { DUE_MEMBER, encodeTimer, PARKED_AT_MS, type Timer } from "./timer.ts";
-import { putFromHandlers, putNew, underEachId, type VersionWrite } from "./version_writes.ts";
+import {
+  putFromHandlers,
+  putNew,
+  underEachId,
+  type VersionCall,
+  type VersionWrite,
+} from "./version_writes.ts";
 import { identityOf, retryReplacedWarning, successorOf, withMeta } from "./versions.ts";
 
 /** A message delayed this long carries its due time, so that it does not look like a backlog. */
@@ -205,29 +212,42 @@ export class TimerWriter {
 
   /** Makes one store call for each `put` function, and skips aborted writes. It never rejects. */
   async #writeAll(writes: readonly Write[], evenIfFull: boolean): Promise<PublishOutcome[]> {
-    // An aborted write is grouped under `undefined`. All writes of a group share one outcome.
+    // An aborted write is grouped under `undefined`. The writes of a group share one outcome,
+    // apart from those that are refused.
     const putFunctions = writes.map(({ put, signal }) => signal?.aborted ? undefined : put);
+    const refusals = new Map<VersionWrite, PublishOutcome>();
     const outcomes = new Map<Write["put"] | undefined, PublishOutcome>();
     await Promise.all([...new Set(putFunctions)].map(async (put) => {
       const batch = writes.filter((_, index) => putFunctions[index] === put);
       outcomes.set(
         put,
         put
-          ? await this.#writeBatch(batch, evenIfFull)
+          ? await this.#writeBatch(batch, evenIfFull, refusals)
           : failedOutcome(new Error("the write to the companion was aborted")),
       );
     }));
-    return putFunctions.map((put) => outcomes.get(put)!);
+    return putFunctions.map((put, index) => refusals.get(writes[index]!) ?? outcomes.get(put)!);
   }
 
-  async #writeBatch(batch: readonly Write[], evenIfFull: boolean): Promise<PublishOutcome> {
+  /** Returns the outcome of the batch, and adds the writes that are refused to `refusals`. */
+  async #writeBatch(
+    batch: readonly Write[],
+    evenIfFull: boolean,
+    refusals: Map<VersionWrite, PublishOutcome>,
+  ): Promise<PublishOutcome> {
     const nowMs = Math.floor(this.#host.clock.now());
-    const replaced = (retry: Timer): void => this.#host.emit(retryReplacedWarning(retry));
+    const callOptions: Omit<VersionCall, "store" | "signal"> = {
+      nowMs,
+      evenIfFull,
+      answersInOrder: this.#calls.answersInOrder,
+      onRetryDropped: (retry) => this.#host.emit(retryReplacedWarning(retry)),
+      onRefused: (write, waitingUrn) =>
+        refusals.set(write, failedOutcome(idInUseError(waitingUrn))),
+    };
     try {
       await this.#calls.call(
         "store a timer",
-        (store, signal) =>
-          batch[0]!.put(batch, { store, nowMs, signal, evenIfFull, onRetryDropped: replaced }),
+        (store, signal) => batch[0]!.put(batch, { ...callOptions, store, signal }),
       );
     } catch (thrown) {
       const error = asError(thrown);
@@ -236,6 +256,14 @@ export class TimerWriter {
     for (const { timer } of batch) this.#releaser.stored(timer);
     return CONFIRMED;
   }
+}
+
+function idInUseError(waitingUrn: string): BabelQueueError {
+  return new BabelQueueError(
+    "invalid_option",
+    `Cannot publish a cancelable message: a '${waitingUrn}' message is waiting under its id, and ` +
+      "would be deleted. Include the message's type in the id, or call cancel() first",
+  );
 }
 
 function failedOutcome(error: unknown): PublishOutcome {

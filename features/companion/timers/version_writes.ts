@@ -49,8 +49,12 @@ export interface VersionCall {
   readonly signal: AbortSignal;
   /** True if a store that is low on memory should still accept the write. */
   readonly evenIfFull?: boolean;
+  /** True if a read that is sent before a write never sees that write. */
+  readonly answersInOrder: boolean;
   /** Called for each retry that is dropped. */
   onRetryDropped(retry: Timer): void;
+  /** Called for a write that is not stored, because a message of `waitingUrn` has its id. */
+  onRefused(write: VersionWrite, waitingUrn: string): void;
 }
 
 /** A stored timer. `held` is its decoded data, or undefined if that is unreadable. */
@@ -66,24 +70,92 @@ interface WritePlan {
   readonly replaces?: Timer | undefined;
 }
 
-/** Stores new timers. A cancelable message replaces its waiting version and its retries. */
+/**
+ * Stores new timers. A cancelable message replaces its waiting version and its retries, but is
+ * refused if they have another URN.
+ */
 export async function putNew(writes: readonly VersionWrite[], call: VersionCall): Promise<void> {
-  const { store, nowMs, signal, evenIfFull } = call;
-  // The last write to an id wins. Only a cancelable message has an id that is not its `version`.
+  const { store, signal, evenIfFull } = call;
+  if (!writes.some(({ timer }) => isCancelable(timer))) {
+    return await store.put(writes.map(({ timer }) => timer), signal, evenIfFull);
+  }
+  // A write with another URN than the first for its id must be compared with what that one leaves.
+  const writesById = Map.groupBy(writes, ({ timer }) => timer.id);
+  const laterWrites = new Set(
+    [...writesById.values()].flatMap(([first, ...others]) =>
+      others.filter(({ timer }) => urnOf(timer) !== urnOf(first!.timer))
+    ),
+  );
+  await putWithOneUrnPerId(writes.filter((write) => !laterWrites.has(write)), call);
+  if (laterWrites.size > 0) await putNew([...laterWrites], call);
+}
+
+/** Only a cancelable message has an id that is not its `version`. */
+function isCancelable({ id, version }: StoredTimer): boolean {
+  return id !== version;
+}
+
+function urnOf({ data }: Pick<StoredTimer, "data">): string | undefined {
+  return orUndefined(() => projectionOf(decodeTimer(data).message.body)?.urn);
+}
+
+async function putWithOneUrnPerId(
+  writes: readonly VersionWrite[],
+  call: VersionCall,
+): Promise<void> {
+  const { store, signal, evenIfFull, answersInOrder } = call;
+  // The last write to an id wins.
   const timers = [...new Map(writes.map(({ timer }) => [timer.id, timer])).values()];
-  const cancelableTimers = timers.filter(({ id, version }) => id !== version);
-  if (cancelableTimers.length === 0) return await store.put(timers, signal, evenIfFull);
-  // The write may overwrite a waiting retry, which must be reported. So start a read first, but do
-  // not await it, so that both take one round trip. It fails if the publisher has no read access.
-  const holdersRead = readHolders(cancelableTimers, call).catch(() => []);
-  await store.put(timers, signal, evenIfFull);
-  const holdersByTimer = await holdersRead;
+  const cancelableTimers = timers.filter(isCancelable);
+  // The read fails if the publisher has no read access. If the store answers in order, the write
+  // follows without waiting, so that both take one round trip, and a refused write is undone.
+  const holdersRead = readHolders(cancelableTimers, call).catch((): Holders[] => []);
+  if (answersInOrder) await store.put(timers, signal, evenIfFull);
+  const holdersById = new Map(
+    (await holdersRead).map((holders, index) => [cancelableTimers[index]!.id, holders]),
+  );
+  const waitingUrnsById = new Map(cancelableTimers.flatMap((timer) => {
+    const urns = (holdersById.get(timer.id) ?? []).map((holder) => holder && urnOf(holder));
+    const otherUrn = urns.find((urn) => urn !== undefined && urn !== urnOf(timer));
+    return otherUrn === undefined ? [] : [[timer.id, otherUrn] as const];
+  }));
+  const accepted = timers.filter(({ id }) => !waitingUrnsById.has(id));
+  if (!answersInOrder && accepted.length > 0) await store.put(accepted, signal, evenIfFull);
+  for (const timer of answersInOrder ? timers : []) {
+    if (waitingUrnsById.has(timer.id)) await undoWrite(timer, holdersById.get(timer.id)![0], call);
+  }
+  for (const write of writes) {
+    const waitingUrn = waitingUrnsById.get(write.timer.id);
+    if (waitingUrn !== undefined) call.onRefused(write, waitingUrn);
+  }
+  await dropReplacedRetries(accepted.filter(isCancelable), holdersById, call);
+}
+
+/** Puts back the timer that `written` has replaced, or removes `written` if the id was free. */
+async function undoWrite(
+  written: StoredTimer,
+  replaced: Holder | undefined,
+  { store, signal }: VersionCall,
+): Promise<void> {
+  if (replaced?.held === undefined) return await store.remove([written], signal);
+  const { id, version, queue, data, held } = replaced;
+  const restored = { id, version, queue, data, dueAtMs: held.dueAtMs };
+  await store.swap([{ expected: written, timers: [restored] }], signal, /* evenIfFull */ true);
+}
+
+/** Removes and reports the retries that new versions have replaced. */
+async function dropReplacedRetries(
+  cancelableTimers: readonly StoredTimer[],
+  holdersById: ReadonlyMap<string, Holders>,
+  call: VersionCall,
+): Promise<void> {
+  const { store, nowMs, signal } = call;
   const replacedRetries: Holder[] = [];
-  const counterChanges = cancelableTimers.flatMap(({ id, data }, index) => {
+  const counterChanges = cancelableTimers.flatMap(({ id, data }) => {
     const version = decodeTimer(data).messageVersion!;
-    const holders: readonly (Holder | undefined)[] = holdersByTimer[index] ?? [];
-    // With a connection pool, the write can overtake the read, which then finds the new version.
-    // What the write replaced is then unknown, so assume that there are retries.
+    const holders: readonly (Holder | undefined)[] = holdersById.get(id) ?? [];
+    // A write that is repeated after a lost connection can find its own version. What it replaced
+    // is then unknown, so assume that there are retries.
     const oldHolders = holders.filter((holder) =>
       firstVersionOf(holder?.held?.messageVersion ?? "") !== version
     );

@@ -212,7 +212,10 @@ export class RetryChoice {
     // A worker would drop a message that predates a cancel, and the job would stay `waiting`.
     if ((letter.createdAtMs ?? Infinity) < cancelledAtMs) return "cancelled";
     // The part's parent was cancelled, was restarted or has expired.
-    if (parentId !== undefined && !isPartOf(letter.id, this.recordsById.get(parentId))) {
+    if (
+      parentId !== undefined && !record?.outlivesParent &&
+      !isPartOf(letter.id, this.recordsById.get(parentId))
+    ) {
       return "orphan";
     }
     const { forCompanion } = this.#records.link.host.transport;

@@ -363,7 +363,7 @@ scheduleTest("schedule() waits up to 30 s for a store that is down", async (inst
 });
 
 scheduleTest(
-  "differing declarations cause scheduleConflict after 15 minutes, or immediately if they come from another service",
+  "differing declarations cause scheduleConflict after 15 minutes, and another service's is refused",
   async ({ client, declareEvery, advanceToSecond, startWorker, ran }) => {
     const old = client();
     const otherService = client({ queue: "billing" });
@@ -382,9 +382,11 @@ scheduleTest(
     // Another service uses the same name with a different queue and URN.
     await advanceToSecond(1_000);
     await startWorker();
-    await otherService.bq.schedule("report", rule, "urn:babel:billing:clean", {});
-    assert.deepEqual(warningsOf(old.seen), ["scheduleConflict"]);
-    assert.deepEqual(warningsOf(otherService.seen), ["scheduleConflict"]);
+    const declareOther = () =>
+      otherService.bq.schedule("report", rule, "urn:babel:billing:clean", {});
+    await assert.rejects(declareOther(), { code: "invalid_option", message: /already publishes/ });
+    await otherService.bq.unschedule("report");
+    await declareOther();
     assert.deepEqual(ran, []);
   },
 );

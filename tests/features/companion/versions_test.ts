@@ -357,8 +357,9 @@ test("a publisher without read permission on the store can publish and replace a
     assert.deepEqual(ran, [2]);
   }));
 
-test("a cancelable publish takes one round trip to the store, even if it replaces a version", () =>
+test("a cancelable publish takes one round trip to a store that answers in order, even if it replaces a version", () =>
   withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+    Object.defineProperties(store, { "~answersInOrder": { value: true }, place: { value: {} } });
     const { bq } = client();
     const put = store.put.bind(store);
     const find = store.find.bind(store);
@@ -394,5 +395,36 @@ test("a newer version removes every retry, even if its put() overtakes its find(
     await Promise.all([publishVersion(bq, 7, 100 * SECOND), clock.advance(60 * SECOND)]);
     assert.deepEqual(retried, []);
     // Only version 7 is still waiting.
+    assert.equal((await bq.size()).timers, 1);
+  }));
+
+const OTHER_URN = "urn:babel:orders:expire";
+
+for (const when of ["later", "in the same moment"]) {
+  test(`a cancelable publish is refused if it follows another URN with its id ${when}`, () =>
+    withFixture(BROKERS.redis, async ({ clock, client }) => {
+      const { bq } = client();
+      const ran: string[] = [];
+      for (const urn of [URN, OTHER_URN]) bq.handle(urn, () => void ran.push(urn));
+      const first = publishVersion(bq, 1, 5 * SECOND);
+      if (when === "later") await first;
+      const second = bq.publish(OTHER_URN, {}, { messageId: ID, cancelable: true });
+      await assert.rejects(second, /'urn:babel:orders:remind' message is waiting under its id/);
+      await first;
+
+      await start(bq, clock);
+      await clock.advance(4 * SECOND);
+      assert.deepEqual(ran, []);
+      await clock.advance(2 * SECOND);
+      assert.deepEqual(ran, [URN]);
+    }));
+}
+
+test("after cancel(), another URN may use a cancelable id", () =>
+  withFixture(BROKERS.redis, async ({ client }) => {
+    const { bq } = client();
+    await publishVersion(bq, 1, SECOND);
+    await bq.cancel(ID);
+    await bq.publish(OTHER_URN, {}, { messageId: ID, delayMs: SECOND, cancelable: true });
     assert.equal((await bq.size()).timers, 1);
   }));

@@ -264,12 +264,12 @@ testWithService(
 );
 
 testWithService(
-  "a retry skips the old part of a restarted parent as an orphan",
+  "a retry skips the old part of a restarted parent, which the restart has cancelled",
   async (service) => {
     await service.runAlbum();
     // The service is up again, so this call restarts the parent with new parts, which succeed.
     await service.runAlbum();
-    assert.deepEqual((await service.plan({ queue: "photos" })).skipped, { orphan: 1 });
+    assert.deepEqual((await service.plan({ queue: "photos" })).skipped, { cancelled: 1 });
   },
 );
 

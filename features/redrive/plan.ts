@@ -67,9 +67,11 @@ export async function plan(
     if (!await select(envelope, deadLetter)) return skip("notSelected");
   }
   if (to === null || to === from) return skip("noTarget");
-  // A message that expired outside `meta.queue` may have been in a temporary queue (`targets.ts`).
-  const mayBeTemporaryQueue = brokerCause?.reason === "expired" && to !== reader.metaQueue;
-  const checkedTarget = toQueue ?? await checkTarget(to, mayBeTemporaryQueue);
+  const isForeign = nonBlank(deadLetter.lang) !== undefined && deadLetter.lang !== "node";
+  const checkedTarget = toQueue ?? await checkTarget(to, {
+    mayBeTemporaryQueue: brokerCause?.reason === "expired" && to !== reader.metaQueue,
+    mayBeProducersQueue: isForeign && to === reader.metaQueue,
+  });
   if (checkedTarget === null) return skip("noTarget");
   return { ...(dryRun ? skip("dryRun") : item), to: checkedTarget };
 }

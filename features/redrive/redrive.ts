@@ -150,7 +150,7 @@ async function* redriveBatches(
 ): AsyncGenerator<FinishedBatch> {
   const { queue, transport } = source;
   const { dryRun, max, rate } = options;
-  const checkTarget = createTargetCheck(transport, queue);
+  const checkTarget = createTargetCheck(transport, queue, source.deadLetterQueueOf);
   if (dryRun && transport.capabilities.peek) {
     for await (const messages of source.peek(MAX_BATCH_SIZE, max)) {
       const plans = Promise.all(

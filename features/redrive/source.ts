@@ -78,6 +78,8 @@ export class Source {
   readonly queue: string;
   readonly transport: Transport;
   readonly clock: Clock;
+  /** The client's rule for naming dead-letter queues. A bare transport has none. */
+  readonly deadLetterQueueOf: ((queue: string) => string) | undefined;
   /** Deliveries that the broker has taken back. */
   readonly lost: WeakSet<Delivery> = new WeakSet();
   readonly #client: BabelQueue | undefined;
@@ -100,6 +102,7 @@ export class Source {
     }
     this.queue = queue;
     this.clock = this.#client?.internals.clock ?? systemClock;
+    this.deadLetterQueueOf = this.#client?.internals.deadLetterQueueOf;
     this.#stop = stop;
   }
 

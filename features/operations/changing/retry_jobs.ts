@@ -122,6 +122,7 @@ export async function planRetryJobs(
   const namedQueues = namedJob?.queue ? [namedJob.queue] : allowedQueues;
   const queuesFromRecords = namedQueues ? undefined : await findQueuesInRecords(bq, checkedOptions);
   await letters.read(namedQueues ?? queuesFromRecords);
+  filter.assertNoNearMiss();
   const choice = new RetryChoice(records, letters, checkedOptions);
   await choice.choose(
     letters.all.filter((letter) => matchesIdAndUrn(letter) && isInQueues(allowedQueues, letter)),

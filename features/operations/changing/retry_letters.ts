@@ -93,12 +93,12 @@ export class Letters {
   }
 
   async #readQueue(source: string, workQueue: string): Promise<void> {
-    const { transport, internals: { limits } } = this.#bq;
+    const { transport, internals: { limits, deadLetterQueueOf } } = this.#bq;
     // A message may name the exchange that it was published to, instead of the queue where it
     // failed. Unless the dead-letter queue is shared, its name is the more reliable source.
     const targetOverride = this.#hasSharedDlq ? {} : { toQueue: workQueue };
     const rules = resolveOptions(source, { ...targetOverride, select: () => true }, limits);
-    const checkTarget = createTargetCheck(transport, source);
+    const checkTarget = createTargetCheck(transport, source, deadLetterQueueOf);
     const onUnseen = (count: number): unknown => {
       this.unseen += count;
       return this.#browseOptions.onUnseen?.(count);

@@ -270,6 +270,7 @@ async function buildPlan(
     if (sample.length < SAMPLE_SIZE) sample.push(message.toFoundMessage());
     if (plannedHashes.add(hashTimer(timer)).size >= Math.min(max, selection.max)) break;
   }
+  selection.assertNoNearMiss();
   const reviewFindings = await review.result(examinedCount);
   const jobs = action === "drop" && plannedHashes.size > 0 ? await planJobFailures(bq, signal) : {};
   return {

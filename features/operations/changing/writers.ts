@@ -207,7 +207,7 @@ export async function planEdit(
 
 function createRedriveWriter(bq: BabelQueue, queue: string, options: PlanRedriveOptions): Writer {
   const { where, toQueue, bypass, everyGroup } = options;
-  const { limits } = requireClient(bq).internals;
+  const { limits, deadLetterQueueOf } = requireClient(bq).internals;
   const selection = compileSelection(bq, where);
   const rules = resolveOptions(queue, {
     ...(toQueue !== undefined && { toQueue }),
@@ -217,7 +217,7 @@ function createRedriveWriter(bq: BabelQueue, queue: string, options: PlanRedrive
     // messages get that far, so accept them all. Contract: C193.
     ...(!selection.matchesAll && { select: () => true }),
   }, limits);
-  const checkTarget = createTargetCheck(bq.transport, queue);
+  const checkTarget = createTargetCheck(bq.transport, queue, deadLetterQueueOf);
   return {
     action: "redrive",
     selection,
@@ -265,6 +265,7 @@ async function scanAndPlan(
 ): Promise<QueuePlan> {
   const scan = new PlanScan(bq, queue, options, writer);
   await scan.run();
+  writer.selection.assertNoNearMiss();
   return await buildPlan(bq, queue, options, writer, scan);
 }
 

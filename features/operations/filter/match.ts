@@ -4,13 +4,16 @@
  *
  * - It warns when a term may fail only because the field is encrypted.
  * - It warns of _slips_: valid terms that probably do not mean what was intended (`slips.ts`).
+ * - It lets a plan refuse a mistyped exception (`near_misses.ts`).
  *
  * @module
  */
 
+import { BabelQueueError } from "../../../core/errors.ts";
 import { refuseOption } from "../../../internal/util/option_checks.ts";
 import type { ParsedMessage } from "../model/message.ts";
 import type { FilterTerm, Where } from "./fields.ts";
+import { NearMisses } from "./near_misses.ts";
 import { parseFilter } from "./parse.ts";
 import { createSlipWatcher } from "./slips.ts";
 import { compileTerm, readFieldValues, valuesAtPath } from "./term.ts";
@@ -28,6 +31,10 @@ export interface Selection {
   /** Returns true once a message has matched. */
   hasMatched(): boolean;
   matches(message: ParsedMessage): boolean;
+  /** Describes a negated term that seems mistyped, judging by the messages so far. */
+  nearMiss(): string | undefined;
+  /** Throws `invalid_option` if a negated term seems mistyped. A plan calls it after its scan. */
+  assertNoNearMiss(): void;
 }
 
 /**
@@ -52,37 +59,48 @@ export function compileFilter(where: Where | undefined, nowMs: number): Selectio
   const conditions = terms.map((term: FilterTerm) => compileTerm(term, nowMs));
   const warnings = new Set<string>();
   const checkForSlips = createSlipWatcher(conditions, warnings, nowMs);
+  const nearMisses = new NearMisses(conditions, warnings, nowMs);
   let hasMatched = false;
+  const matchesEveryTerm = (message: ParsedMessage): boolean => {
+    for (const condition of conditions) {
+      const { term } = condition;
+      const { field, negated } = term;
+      const fieldValues = readFieldValues(term, message, nowMs);
+      const termMatches = condition.matchesIgnoringNegation(message, fieldValues);
+      const encryptedPath = !termMatches && field === "data" &&
+        findEncryptedPath(message, term, fieldValues);
+      if (encryptedPath) {
+        warnings.add(
+          `data.${encryptedPath} looks encrypted, and a filter sees only the ciphertext. Use an unencrypted field.`,
+        );
+      }
+      const mayMissWord = !termMatches && field === "text" && !hasMatched &&
+        !warnings.has(ENCRYPTED_TEXT_WARNING);
+      // Splitting the JSON body at its quotes isolates its strings.
+      if (mayMissWord && message.text.split('"').some((text) => mayBeCiphertextOf(text, term))) {
+        warnings.add(ENCRYPTED_TEXT_WARNING);
+      }
+      if (termMatches === negated) return false;
+    }
+    hasMatched = true;
+    warnings.delete(ENCRYPTED_TEXT_WARNING);
+    return true;
+  };
   return {
     warnings,
     hasMatched: () => hasMatched,
+    nearMiss: () => nearMisses.first,
     matchesAll: terms.length === 0,
     max: terms.some(selectsSingleRef) ? 1 : Infinity,
     matches(message): boolean {
+      const isSelected = matchesEveryTerm(message);
+      nearMisses.note(message, isSelected);
       checkForSlips(message);
-      for (const condition of conditions) {
-        const { term } = condition;
-        const { field, negated } = term;
-        const fieldValues = readFieldValues(term, message, nowMs);
-        const termMatches = condition.matchesIgnoringNegation(message, fieldValues);
-        const encryptedPath = !termMatches && field === "data" &&
-          findEncryptedPath(message, term, fieldValues);
-        if (encryptedPath) {
-          warnings.add(
-            `data.${encryptedPath} looks encrypted, and a filter sees only the ciphertext. Use an unencrypted field.`,
-          );
-        }
-        const mayMissWord = !termMatches && field === "text" && !hasMatched &&
-          !warnings.has(ENCRYPTED_TEXT_WARNING);
-        // Splitting the JSON body at its quotes isolates its strings.
-        if (mayMissWord && message.text.split('"').some((text) => mayBeCiphertextOf(text, term))) {
-          warnings.add(ENCRYPTED_TEXT_WARNING);
-        }
-        if (termMatches === negated) return false;
-      }
-      hasMatched = true;
-      warnings.delete(ENCRYPTED_TEXT_WARNING);
-      return true;
+      return isSelected;
+    },
+    assertNoNearMiss(): void {
+      const { first } = nearMisses;
+      if (first !== undefined) throw new BabelQueueError("invalid_option", `Cannot plan: ${first}`);
     },
   };
 }

@@ -127,7 +127,7 @@ function splitAtCommas({ values }: FilterTerm): string[] {
  * Lists, wildcards and short URNs work only after `:`. After `=` or `~` they are literal text, so a
  * negated term such as `data.shop!=7,8` spares nothing.
  */
-function findLiteralListSlips(
+export function findLiteralListSlips(
   { term, matchesIgnoringNegation: hits }: Condition,
   nowMs: number,
 ): Slip[] {
@@ -156,7 +156,7 @@ function findLiteralListSlips(
 }
 
 /** Formats a term in filter syntax, so that it parses back. */
-function formatTerm({ negated, field, path, operator, values }: FilterTerm): string {
+export function formatTerm({ negated, field, path, operator, values }: FilterTerm): string {
   const sign = negated ? "-" : "";
   // `quoteIfNeeded` leaves text such as `a.b` bare. Here that could parse as syntax, so force the quotes.
   const formatWord = (text: string): string =>

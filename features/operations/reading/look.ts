@@ -311,9 +311,12 @@ export async function* scanMatching(
 /**
  * Emits the filter's warnings, such as that a field looked encrypted, if the search found nothing.
  * They are suppressed after any match, because they can be false alarms: a checksum also looks like
- * ciphertext. A cursor (`after`) implies a match on an earlier page.
+ * ciphertext. A cursor (`after`) implies a match on an earlier page. A mistyped exception is
+ * always reported.
  */
 export function explainNoMatch(bq: BabelQueue, selection: Selection, after?: string): void {
+  const nearMiss = selection.nearMiss();
+  if (nearMiss !== undefined) return warn(bq, nearMiss);
   if (selection.hasMatched() || after !== undefined) return;
   for (const warning of selection.warnings) warn(bq, warning);
 }

@@ -8,6 +8,7 @@ import { BabelQueueError, ConnectionError } from "../../../core/errors.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { type OptionCheck, plainName, refuseOption } from "../../../internal/util/option_checks.ts";
 import { firstOf, withTimeout } from "../../../internal/util/timeouts.ts";
+import { workQueueOf } from "../../redrive/fan_out.ts";
 import { queuesWithLine } from "./backlog.ts";
 import { requireClient } from "../model/client_of.ts";
 
@@ -120,20 +121,4 @@ function toWorkQueues(names: Set<string>, deadLetterQueueOf: (queue: string) => 
   }
   return [...new Set([...names].map((name) => workQueueOf(name, deadLetterQueueOf) ?? name))]
     .sort();
-}
-
-/** Returns the work queue whose dead-letter queue is `name`, or undefined if there is none. */
-export function workQueueOf(
-  name: string,
-  deadLetterQueueOf: (queue: string) => string,
-): string | undefined {
-  // Infer the naming rule from two made-up queue names.
-  const exampleDlq = deadLetterQueueOf("a");
-  // With the `deadLetter.queue` option, all queues share one dead-letter queue, which has no owner.
-  if (exampleDlq === deadLetterQueueOf("b")) return undefined;
-  const suffix = exampleDlq.slice(1);
-  // The suffix is not always last: on SQS, it comes before `.fifo`.
-  const suffixStart = name.lastIndexOf(suffix);
-  const queue = name.slice(0, suffixStart) + name.slice(suffixStart + suffix.length);
-  return suffixStart > 0 && deadLetterQueueOf(queue) === name ? queue : undefined;
 }

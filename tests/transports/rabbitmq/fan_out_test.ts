@@ -151,3 +151,23 @@ it("publish() drops a bq-routed-to header, and warns", async ({ admin, client, q
   const warnings = seen.of("warning").map(({ code }) => code);
   assert.ok(warnings.includes("headersDropped"), `the warnings are [${warnings}]`);
 });
+
+it("redrive() skips another language's dead letter that names the producer's queue", async (fixture) => {
+  const { admin, queue: billingQueue } = fixture;
+  const [ordersQueue, dlq] = [admin.queue(), `${billingQueue}.dlq`];
+  for (const queue of [ordersQueue, billingQueue, dlq]) await admin.declare(queue);
+  const event = EnvelopeCodec.make(SAMPLE_URN, {}, { queue: ordersQueue });
+  const block = { reason: "failed", failed_at: 1, original_queue: ordersQueue, lang: "go" };
+  await admin.put(dlq, JSON.stringify({ ...event, dead_letter: block }));
+  await eventually(async () => await admin.count(dlq) === 1);
+  const outcome = async (options: BabelQueueOptions, toQueue?: string) => {
+    const { bq } = fixture.client(options);
+    const { items } = await redrive(bq, dlq, { dryRun: true, ...(toQueue && { toQueue }) });
+    await eventually(async () => await admin.count(dlq) === 1);
+    return items.map(({ to, skipped }) => to || skipped);
+  };
+
+  assert.deepEqual(await outcome({}), ["noTarget"]);
+  assert.deepEqual(await outcome({}, billingQueue), [billingQueue]);
+  assert.deepEqual(await outcome({ deadLetter: dlq }), [ordersQueue]);
+});

@@ -112,6 +112,14 @@ export class Line {
     return false;
   }
 
+  /** Makes a write that changes nothing, and returns true if the store's replicas confirm it. */
+  areReplicasUp(): Promise<boolean> {
+    const swap = { expected: { id: this.name, queue: this.name, version: "" }, timers: [] };
+    return this.#parts.calls
+      .call("add to a fair queue", (store, signal) => store.swap([swap], signal))
+      .then(() => true, () => false);
+  }
+
   /** Updates the state from the line's lowest `dueAtMs`. Undefined means that it is empty. */
   observe(lowestDueAt: number | undefined): void {
     this.isActive = lowestDueAt !== undefined;

@@ -53,15 +53,18 @@ export class Mover {
   readonly #setup: MoverSetup;
   #moving: Promise<void> | undefined;
   #backoffUntilMs = -Infinity;
+  /** True from a failed move until the store's replicas have confirmed an empty write. */
+  #isAwaitingReplicas = false;
 
   constructor(parts: LineParts, setup: MoverSetup) {
     this.#parts = parts;
     this.#setup = setup;
   }
 
-  /** False while the store is down, and during the backoff after a failure or a full line. */
+  /** False while the store or its replicas are down, and after a failure or a full line. */
   get mayMove(): boolean {
-    return !this.#parts.calls.isDown && this.#parts.host.clock.elapsed() >= this.#backoffUntilMs;
+    return !this.#parts.calls.isDown && !this.#isAwaitingReplicas &&
+      this.#parts.host.clock.elapsed() >= this.#backoffUntilMs;
   }
 
   get isMoving(): boolean {
@@ -135,7 +138,10 @@ export class Mover {
       const added = await line.add(messages);
       entries = added.isUncertain ? await this.#verifyWrite(added.entries) : added.entries;
     } finally {
-      held.unreserve(messages.filter((_, i) => entries[i] === undefined));
+      const unmoved = messages.filter((_, i) => entries[i] === undefined);
+      held.unreserve(unmoved);
+      const hasFailed = unmoved.some(({ isIdTaken }) => !isIdTaken);
+      if (hasFailed && this.#parts.calls.waitsForReplicas) void this.#awaitReplicas();
     }
     // The broker will redeliver any message that it took back during the write, so drop its entry.
     line.withdraw(entries.filter((entry, i) => entry && messages[i]!.isLost) as StoredTimer[]);
@@ -143,6 +149,19 @@ export class Mover {
     line.confirm(entries.filter((entry, i) => entry && !messages[i]!.isLost) as StoredTimer[]);
     this.#setup.joined(moved);
     await this.#settle(moved, { kind: "ack" });
+  }
+
+  /**
+   * Suspends moves until an empty write succeeds. A move without the replicas takes seconds to fail,
+   * and no handler can have its messages meanwhile. It never rejects.
+   */
+  async #awaitReplicas(): Promise<void> {
+    const { line, receiving } = this.#setup;
+    this.#isAwaitingReplicas = true;
+    while (!receiving.aborted && !await line.areReplicasUp()) {
+      await sleep(this.#parts.host.clock, BACKOFF_MS, receiving);
+    }
+    this.#isAwaitingReplicas = false;
   }
 
   /**

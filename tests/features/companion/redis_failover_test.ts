@@ -19,9 +19,10 @@ import {
   type TimerVersion,
 } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
-import { planSendTimers } from "@bq/core/operations";
+import { planSendTimers, searchTimers } from "@bq/core/operations";
 import type { Transport } from "@bq/core/transport";
 import { redis, redisCompanion } from "@bq/redis";
+import { Line } from "../../../features/companion/fair/line.ts";
 import { absentRedis, type RedisPair, startRedisPair } from "../../fixtures/brokers/mod.ts";
 import { withCleanup } from "../../fixtures/cleanup.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
@@ -261,5 +262,66 @@ pairTest(
     failover.resolve();
 
     await eventually(() => assert.equal(handled.size, 60), LONG_WAIT);
+  },
+);
+
+pairTest(
+  "with minReplicas, a repeated parent is not confirmed while only the master has it",
+  async (pair, client) => {
+    const jobs = new Jobs(client(redis(pair.url, { minReplicas: 1 })));
+    const publish = () => jobs.publish(URN, {}, { messageId: "album", after: [] });
+    await jobs.publish(URN, {});
+    pair.link.stall();
+    await assert.rejects(publish(), /Cannot store jobs/);
+    await assert.rejects(publish(), /Cannot store jobs/);
+  },
+);
+
+pairTest(
+  "while the replica is away, a fair worker repeats a failed move with an empty write",
+  async (pair, client) => {
+    const bq = client(memory(), { companion: redisCompanion(pair.url, { minReplicas: 1 }) });
+    const release = Promise.withResolvers<void>();
+    let handled = 0;
+    await bq.handle(URN, () => release.promise.then(() => void handled++)).connect();
+    await pair.caughtUp();
+    pair.link.refuse();
+    await bq.publishMany(numbered(40));
+
+    const writes: string[] = [];
+    const { add, areReplicasUp } = Line.prototype;
+    Line.prototype.add = function (messages) {
+      writes.push("move");
+      return add.call(this, messages);
+    };
+    Line.prototype.areReplicasUp = function () {
+      writes.push("empty");
+      return areReplicasUp.call(this);
+    };
+    void bq.run(FAIR);
+    await eventually(() => writes.length >= 2, LONG_WAIT).finally(() => {
+      Object.assign(Line.prototype, { add, areReplicasUp });
+      release.resolve();
+    });
+    assert.deepEqual(writes.slice(0, 2), ["move", "empty"]);
+    await eventually(() => assert.equal(handled, 40), LONG_WAIT);
+  },
+);
+
+pairTest(
+  "a refused cancelable publish leaves the other URN's timer on Redis",
+  async (pair, client) => {
+    const bq = client(redis(pair.url));
+    const options = { messageId: "order-7", cancelable: true };
+    await bq.publish(URN, {}, { ...options, delayMs: 3_600_000 });
+    const timers = () => Array.fromAsync(searchTimers(bq, "default"));
+    const before = await timers();
+    await assert.rejects(
+      bq.publish("urn:babel:orders:expire", {}, options),
+      /waiting under its id/,
+    );
+    assert.equal(before.length, 1);
+    assert.deepEqual(await timers(), before);
+    assert.equal(await bq.cancel("order-7"), true);
   },
 );

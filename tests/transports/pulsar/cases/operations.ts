@@ -213,7 +213,8 @@ for (const partitions of [0, 3]) {
           await callAdminApi(place, "PUT", `${topicPath(queue)}/partitions`, partitions);
         }
         if (subscribed) await fixture.createSubscription();
-        const { bq, seen } = fixture.client({}, { adminUrl });
+        // With "latest", publishing creates no subscription.
+        const { bq, seen } = fixture.client({}, { adminUrl, initialPosition: "latest" });
         // The number of admin API requests is a budget, which must not grow with the backlog.
         await assertScrapeCost(bq, queue, { count, requests: subscribed ? 4 : 5 });
         const codes = seen.of("warning").map(({ code }) => code);

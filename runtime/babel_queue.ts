@@ -861,8 +861,12 @@ export class BabelQueue implements AsyncDisposable {
     const shutdownReason = state === "closed" || state === "stopping"
       ? `the client is ${state}`
       : [];
-    const reasons = [shutdownReason, this.#connection.downReason ?? [], this.#pool.notReadyReasons]
-      .flat();
+    const reasons = [
+      shutdownReason,
+      this.#connection.downReason ?? [],
+      this.#companion?.link?.stuckReason ?? [],
+      this.#pool.notReadyReasons,
+    ].flat();
     return {
       ok: reasons.length === 0,
       reasons,

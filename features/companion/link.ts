@@ -146,6 +146,10 @@ export class Link implements CompanionLink {
     this.waitingPolicyOf = retries.waitingPolicyOf.bind(retries);
   }
 
+  get stuckReason(): string | undefined {
+    return this.calls.stuckReason;
+  }
+
   get error(): Error | undefined {
     return this.calls.error ?? this.releaser.refusals.values().next().value;
   }

@@ -116,6 +116,8 @@ interface BuiltIn {
   readonly read?: AbortableRead;
   /** Replaces `transaction` in {@linkcode writeUntilAborted}, if that cannot free a connection. */
   readonly write?: AbortableWrite;
+  /** Returns false if `read` and `write` cannot free this client's connections after all. */
+  readonly canAbort?: () => boolean;
 }
 
 const builtIns: WeakMap<SqlRunner, BuiltIn> = new WeakMap();
@@ -128,7 +130,7 @@ const builtIns: WeakMap<SqlRunner, BuiltIn> = new WeakMap();
 export function registerBuiltIn<Client>(
   isClientUnmodified: () => boolean,
   executor: SqlExecutor<Client>,
-  abortableCalls: Pick<BuiltIn, "read" | "write"> = {},
+  abortableCalls: Omit<BuiltIn, "isClientUnmodified"> = {},
 ): SqlExecutor<Client> {
   builtIns.set(executor, { isClientUnmodified, ...abortableCalls });
   return executor;
@@ -153,6 +155,12 @@ export function readUntilAborted<T>(
   signal: AbortSignal,
 ): Promise<T> {
   return builtIns.get(executor)?.read?.(work, signal) ?? work(executor);
+}
+
+/** Returns true if an aborted call may keep its connection to a server. */
+export function keepsSilentConnections(executor: SqlExecutor): boolean {
+  const { read, canAbort } = builtIns.get(executor) ?? {};
+  return executor.dialect !== "sqlite" && !(read && (canAbort?.() ?? true));
 }
 
 /** Like {@linkcode readUntilAborted}, for a transaction. A COMMIT is never interrupted. */

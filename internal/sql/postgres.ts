@@ -123,7 +123,7 @@ export function postgresExecutor<Client extends PostgresClient>(
       ).catch(rethrowAfter((error) => reconnectIfReadOnly(client, error)));
     },
   };
-  return registerBuiltIn(isUnwrapped, executor, { read, write });
+  return registerBuiltIn(isUnwrapped, executor, { read, write, canAbort });
 }
 
 /**

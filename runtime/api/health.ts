@@ -62,7 +62,7 @@ export interface Health {
   /**
    * The state of the store in the option `companion`; absent without one. `error` comes from that
    * store, or from publishing a delayed message that is due. It does not make `ok` false, because
-   * the worker keeps running.
+   * the worker keeps running, unless only a restart can reconnect the store.
    */
   readonly companion?: { readonly error: Error | null };
   /** One entry for each queue that has a worker. */

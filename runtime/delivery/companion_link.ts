@@ -102,6 +102,8 @@ export interface CompanionLink {
   };
   /** The current failure of the store, or of releasing a timer, if there is one. */
   readonly error: Error | undefined;
+  /** Set if the store cannot recover by itself, which makes the client not ready. */
+  readonly stuckReason: string | undefined;
   /** Returns true while the broker refuses a queue's due timers. */
   isStuck(queue: string): boolean;
   /** Sends the messages whose delay the broker supports, and stores the others as timers. */

@@ -12,6 +12,7 @@ import { messageOf } from "../../../core/thrown.ts";
 import { isConflict } from "../../../internal/sql/conflicts.ts";
 import {
   hasOneDatabase,
+  keepsSilentConnections,
   readUntilAborted,
   type SqlExecutor,
   type SqlRunner,
@@ -40,6 +41,8 @@ export class SqlCalls {
   readonly #mayMigrate: boolean;
   #assumesTablesExist: boolean;
   #migration: Promise<void> | undefined;
+  /** The number of calls that have timed out, and that the database has still not answered. */
+  #unansweredCount = 0;
 
   /** @param mayMigrate Whether to create missing tables on the first call. */
   constructor(db: SqlExecutor, name: TableName, mayMigrate: boolean) {
@@ -47,6 +50,11 @@ export class SqlCalls {
     this.#tableName = name;
     this.#mayMigrate = mayMigrate;
     this.#assumesTablesExist = !mayMigrate;
+  }
+
+  /** True if calls that have timed out still occupy connections which the client cannot close. */
+  get hasHungCalls(): boolean {
+    return this.#unansweredCount > 0 && keepsSilentConnections(this.#db);
   }
 
   /** Runs read-only work, without a transaction. */
@@ -134,7 +142,11 @@ export class SqlCalls {
     const workWithClearError = work.catch((error) =>
       signal.aborted && error === signal.reason ? throwTimeout() : Promise.reject(error)
     );
-    return firstOf(workWithClearError, signal, throwTimeout);
+    return firstOf(workWithClearError, signal, () => {
+      this.#unansweredCount++;
+      void work.catch(() => {}).then(() => this.#unansweredCount--);
+      return throwTimeout();
+    });
   }
 }
 

@@ -67,6 +67,10 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
     this.#counters = openTable("counters");
   }
 
+  get "~hasHungCalls"(): boolean {
+    return this.#calls.hasHungCalls;
+  }
+
   /** Identifies the server, so that callers may share calls. Unknown if a pool may route them. */
   get place(): object | undefined {
     return hasOneDatabase(this.#db) ? this : undefined;

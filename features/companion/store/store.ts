@@ -162,6 +162,12 @@ export interface CompanionStore {
    */
   readonly "~waitsForReplicas"?: boolean;
   /**
+   * True while calls that have timed out occupy connections which the store cannot replace.
+   *
+   * @internal
+   */
+  readonly "~hasHungCalls"?: boolean;
+  /**
    * True on platforms where a client lives for one request, and each call counts against a quota.
    * Such clients leave the periodic checks and the removal of expired jobs to the workers, and
    * report an unconfirmed job as `publish_uncertain`.

@@ -33,12 +33,17 @@ const ABORT_GRACE_MS = 1_000;
 /** Any successful call clears the failures that are older than this. */
 const FAILURE_EXPIRY_MS = 60_000;
 
+/** A store with hung calls counts as stuck once every call has failed for this long. */
+const STUCK_AFTER_MS = 60_000;
+
 /** One client's access to its store. */
 export class StoreCalls {
   /** True if the last call failed, unless the reason was only that the store is full. */
   isDown = false;
   /** The latest ongoing failure of each kind of call, and its time. `atMs` is by `Clock.elapsed`. */
   readonly #failures: Map<CallKind, { readonly error: Error; readonly atMs: number }> = new Map();
+  /** When the first call failed after the last success, by `Clock.elapsed`. */
+  #failingSinceMs: number | undefined;
   readonly #closeController: AbortController = new AbortController();
   readonly #store: CompanionStore;
   readonly #host: CompanionHost;
@@ -54,6 +59,14 @@ export class StoreCalls {
   /** An ongoing failure. It may be set while `isDown` is false, as when the store is only full. */
   get error(): Error | undefined {
     return [...this.#failures.values()].at(-1)?.error;
+  }
+
+  /** Says why only a restart may end the outage, as after a silent failover. */
+  get stuckReason(): string | undefined {
+    const failingMs = this.#host.clock.elapsed() - (this.#failingSinceMs ?? Infinity);
+    if (failingMs < STUCK_AFTER_MS || !this.#store["~hasHungCalls"]) return undefined;
+    return "the companion's database has not answered for a minute, and its client cannot " +
+      "replace silent connections; if the database has failed over, restart the process";
   }
 
   /**
@@ -121,6 +134,7 @@ export class StoreCalls {
 
   #recordSuccess(kind: CallKind): void {
     this.isDown = false;
+    this.#failingSinceMs = undefined;
     if (usesTimers(kind)) this.#onTimerUse?.();
     // If the failing kind of call works again, the outage is over, so clear every failure.
     const cutoffMs = this.#failures.has(kind)
@@ -134,6 +148,7 @@ export class StoreCalls {
   #recordFailure(kind: CallKind, error: Error): void {
     const isNewOutage = this.#failures.size === 0;
     this.isDown = !isFullError(error);
+    this.#failingSinceMs ??= this.#host.clock.elapsed();
     this.#failures.set(kind, { error, atMs: this.#host.clock.elapsed() });
     if (!isNewOutage) return;
     const consequence = this.isDown

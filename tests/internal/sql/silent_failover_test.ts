@@ -10,6 +10,11 @@
  */
 
 import assert from "node:assert/strict";
+import { BabelQueue, memory } from "@bq/core";
+import { sqlCompanion } from "@bq/core/companion";
+import { postgresExecutor } from "@bq/core/sql";
+import { fakeClock } from "@bq/core/testing";
+import postgres3 from "postgres-3";
 import {
   readUntilAborted,
   type SqlExecutor,
@@ -17,7 +22,7 @@ import {
 } from "../../../internal/sql/executor.ts";
 import { absentSql, brokerOfFile, startProxy, startSql } from "../../fixtures/brokers/mod.ts";
 import { CLIENT_OPENERS } from "../../fixtures/databases.ts";
-import { test } from "../../fixtures/harness.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 
 const noPostgres = await absentSql("postgres");
 const noMariadb = await absentSql("mariadb");
@@ -76,3 +81,34 @@ for (
     }, { ignore });
   }
 }
+
+test(
+  "postgres 3: readiness fails after a minute in which silent connections block every call",
+  async () => {
+    const { url, port } = postgres();
+    const proxy = await startProxy(port);
+    const sql = postgres3(url.replace(`:${port}`, `:${proxy.port}`), { max: 1, onnotice() {} });
+    const clock = fakeClock();
+    const companion = sqlCompanion(postgresExecutor(sql));
+    const bq = new BabelQueue(memory(), { clock, companion, onEvent() {} });
+    try {
+      await bq.connect();
+      await bq.cancel("reminder");
+      proxy.forget();
+      const refused = assert.rejects(bq.cancel("reminder"), /did not respond/);
+      await eventually(async () => {
+        await clock.advance(1_000);
+        return bq.health().companion!.error !== null;
+      });
+      await refused;
+      assert.deepEqual(bq.health().reasons, []);
+      await clock.advance(60_000);
+      assert.match(bq.health().reasons.join(), /cannot replace silent connections/);
+    } finally {
+      await proxy.close();
+      await sql.end({ timeout: 0 });
+      await Promise.all([bq.close(), clock.advance(60_000)]);
+    }
+  },
+  { ignore: noPostgres },
+);

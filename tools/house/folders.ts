@@ -184,6 +184,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
   ],
   "features/redrive": [
     "batch.ts",
+    "fan_out.ts",
     "head.ts",
     "home.ts",
     "options.ts",

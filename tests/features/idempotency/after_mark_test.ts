@@ -206,3 +206,21 @@ testSteps(
   },
   { handlerTimeoutMs: 500 },
 );
+
+test("two executors that reach one table cause the warning workAfterMark", async () => {
+  const database = new DatabaseSync(":memory:");
+  const stores = [sqlStore(sqliteExecutor(database)), sqlStore({ ...sqliteExecutor(database) })];
+  await stores[0]!.migrate();
+  const seen = recorder();
+  const bq = new BabelQueue(memory(), { onEvent: seen }).handle(URN, async (data, ctx) => {
+    for (const store of stores) await withTransaction(store, () => {})(data, ctx);
+  });
+  try {
+    await bq.publish(URN, {});
+    await bq.consume({ waitMs: 0 });
+    assert.deepEqual(seen.of("warning").map(({ code }) => code), ["workAfterMark"]);
+  } finally {
+    await bq.close();
+    database.close();
+  }
+});

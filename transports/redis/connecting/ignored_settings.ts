@@ -110,7 +110,11 @@ function ignoredInQuery(
   inEffect: Settings,
 ): IgnoredSetting[] {
   const adviceFor = (key: string, value: string): string | undefined => {
-    if (/^ssl[_[]/.test(key)) return inEffect["tls"] ? undefined : TLS_ADVICE;
+    if (/^ssl[_[]/.test(key)) {
+      // `ssl` itself is unused only if it turns TLS off, as in a URL template for development.
+      const asksForTls = value !== "" && !unusedQuery["ssl"];
+      return asksForTls && !inEffect["tls"] ? TLS_ADVICE : undefined;
+    }
     if (key === "prefix") return conflicts(value, prefix) ? "set the option 'prefix'" : undefined;
     if (!["host", "port", "db", "database"].includes(key)) return undefined;
     return conflicts(value, inEffect[key === "database" ? "db" : key]) ? URL_ADVICE : undefined;

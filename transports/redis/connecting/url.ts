@@ -51,6 +51,9 @@ const CLIENT_NUMBER_KEYS =
 const CLIENT_BOOLEAN_KEYS =
   /^(tls|noDelay|readOnly|stringNumbers|disableClientInfo|showFriendlyErrorStack|enable(ReadyCheck|OfflineQueue|AutoPipelining|TLSForSentinelMode)|auto(Resubscribe|ResendUnfulfilledCommands)|updateSentinels|failoverDetector)$/;
 
+/** The values with which `ssl` does not ask for TLS. Any other, such as `required`, does. */
+const SSL_OFF = /^(|0|false|f|no|n|off|none|null|disabled?)$/i;
+
 /** Query keys of other Redis clients, which are accepted but ignored. */
 const OTHER_CLIENT_KEYS: readonly RegExp[] = [
   /^(\w+_)?timeout$/,
@@ -103,7 +106,7 @@ export function readUrl(
       if (value !== "") clientOptions[key] = Number(value);
     } else if (CLIENT_BOOLEAN_KEYS.test(key)) {
       clientOptions[key] = value !== "" && parseBoolean(label, value);
-    } else if (key === "ssl" && value !== "" && parseBoolean(label, value.toLowerCase())) {
+    } else if (key === "ssl" && !SSL_OFF.test(value)) {
       // This is how redis-py and other clients ask for TLS.
       asksForSsl = true;
     } else if (OTHER_CLIENT_KEYS.some((pattern) => pattern.test(key))) unusedKeys.push(key);

@@ -164,7 +164,9 @@ for (const { what, options, warning, isAccepted = false } of IGNORED_SETTINGS) {
 
 test("`ssl` in the query turns TLS on, unless it is false", () => {
   assert.equal(resolveOptions({ url: "redis://h?ssl=True" }).server["tls"], true);
+  assert.equal(resolveOptions({ url: "redis://h?ssl=required" }).server["tls"], true);
   assert.equal(resolveOptions({ url: "redis://h?ssl=false" }).server["tls"], undefined);
+  assert.equal(resolveOptions({ url: "redis://h?ssl=None" }).server["tls"], undefined);
 });
 
 const HARMLESS_SETTINGS: readonly { what: string; options: object }[] = [
@@ -174,6 +176,11 @@ const HARMLESS_SETTINGS: readonly { what: string; options: object }[] = [
     what: "another client's query keys that agree with the URL",
     options: { url: "rediss://h/3?database=3&ssl_cert_reqs=required" },
   },
+  {
+    what: "a certificate setting in a query that turns TLS off",
+    options: { url: "redis://h?ssl=false&ssl_cert_reqs=none" },
+  },
+  { what: "an empty certificate setting", options: { url: "redis://h?ssl_ca_certs=" } },
   { what: "Sentinel settings", options: { clientOptions: sentinel } },
   {
     what: "settings that repeat the default URL",

@@ -11,7 +11,7 @@
  */
 
 import { cancelJob, dropIfStillTimer } from "./cancelling.ts";
-import { Groups, partIdsOf } from "./groups.ts";
+import { type Groups, partIdsOf } from "./groups.ts";
 import { isFinal, type JobRecord, withoutHandlerData } from "./record_format.ts";
 import type { Edit, Records } from "./record_store.ts";
 
@@ -28,15 +28,21 @@ export async function eraseJob(records: Records, groups: Groups, id: string): Pr
 }
 
 /**
- * Erases the parts of a failed or cancelled job whose id has just been restarted. The new record
- * does not name them, so a later `erase` would miss them.
+ * Removes the handlers' data from the finished parts of a failed or cancelled job whose id has just
+ * been restarted. The new record does not name them, so a later `erase` would miss them. No state
+ * changes, because a restart must not stop a part that still waits, or a failed part's redrive.
  */
 export async function eraseReplacedParts(
   records: Records,
   replaced: JobRecord | undefined,
 ): Promise<void> {
   if (replaced?.group === undefined || replaced.state === "done") return;
-  await eraseParts(records, new Groups(records), replaced);
+  const eraseIfFinal: Edit = (record) =>
+    record && isFinal(record.state) ? { record: withoutHandlerData(record) } : undefined;
+  const batchKey = {};
+  await Promise.all(
+    partIdsOf(replaced.group).map((id) => records.change(id, eraseIfFinal, undefined, batchKey)),
+  );
 }
 
 function eraseParts(

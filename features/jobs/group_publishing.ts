@@ -128,8 +128,6 @@ export class GroupPublisher {
       if (parentWrite) {
         const written = await records.replace(id, existingJob, parentWrite).catch(throwWriteError);
         if (written === undefined) continue;
-        // The parent is stored, so a failure here must not keep its parts from being stored.
-        await eraseReplacedParts(records, existingJob.record).catch(() => {});
       }
       // One key lets the writes be batched. Each expects no record (`{}`), so a part that an
       // earlier publish has stored stays as it is.
@@ -137,6 +135,8 @@ export class GroupPublisher {
       const results = await Promise.allSettled(
         partWrites.map((write) => records.replace(write.id, {}, write, batchKey)),
       );
+      // The job is stored, so a failure here must not fail the publish.
+      if (parentWrite) await eraseReplacedParts(records, existingJob.record).catch(() => {});
       const failure = results.find((result) => result.status === "rejected");
       if (failure === undefined) return id;
       if (options.messageId === undefined) await cancelIncompleteJob(id).catch(() => {});

@@ -451,7 +451,8 @@ export class Jobs {
         throw new BabelQueueError("job_cancelled", `${errorPrefix}: it was cancelled`);
       }
       if (state === "failed") {
-        throw new BabelQueueError("job_failed", `${errorPrefix}: it failed: ${error?.message}`, {
+        const reason = error?.message ?? "its error has been erased";
+        throw new BabelQueueError("job_failed", `${errorPrefix}: it failed: ${reason}`, {
           cause: error,
         });
       }

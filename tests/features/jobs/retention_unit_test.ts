@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { NonRetriableError } from "@bq/core";
 import { Jobs } from "@bq/core/jobs";
-import { planRetryJobs } from "@bq/core/operations";
+import { planRedrive, planRetryJobs } from "@bq/core/operations";
 import { text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type Fixture, HOUR, JOB, withJobs } from "./fixture.ts";
@@ -120,6 +120,35 @@ test("restarting a failed parent erases the results of its earlier parts", () =>
       await work(fixture);
       assert.deepEqual(await storedResults(), [`result of run ${run}`]);
     }
+  }));
+
+test("restarting a failed parent stops neither a waiting part nor a failed part's redrive", () =>
+  withJobs({ maxAttempts: 1 }, async (fixture) => {
+    const { bq, jobs, clock } = fixture;
+    const runs: unknown[] = [];
+    let isBroken = true;
+    jobs.handle(PARENT, () => Promise.reject(new Error("a part is late")));
+    jobs.handle(JOB, ({ name }) => {
+      if (isBroken) throw new Error("no tax rate");
+      runs.push(name);
+    });
+    const after = ["failing", "slow"].map((queue) => ({
+      message: JOB,
+      data: { name: queue },
+      queue,
+    }));
+    await jobs.publish(PARENT, {}, { messageId: "export", after, deadlineMs: 5_000 });
+    await work(fixture, "failing");
+    await work(fixture);
+    assert.equal((await jobs.status("export"))?.state, "failed");
+
+    await jobs.publish(PARENT, {}, { messageId: "export" });
+    isBroken = false;
+    const plan = await planRedrive(bq, "failing.dlq");
+    await Promise.all([plan.apply(), clock.advance(1_000)]);
+    await work(fixture, "failing");
+    await work(fixture, "slow");
+    assert.deepEqual(runs, ["failing", "slow"]);
   }));
 
 test("a retried parent does not wait for a part that has ended without its bit", () =>

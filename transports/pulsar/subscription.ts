@@ -217,6 +217,7 @@ export class PulsarSource implements Source<Arrival> {
     this.#buffer = new ReceiveBuffer(clock, orderKeeper, deliver);
     this.#earlyMessages = new EarlyMessages(clock, (received) => {
       this.#buffer.push(received);
+      this.#handOver?.earlyMessageBecameDue();
       this.#receives.sendPermits();
     });
     this.#connection = connections.create(
@@ -487,6 +488,7 @@ export class PulsarSource implements Source<Arrival> {
       buffer: this.#buffer,
       connection: this.#connection,
       maxKept: fair ? fairPermitLimit(prefetch) : Infinity,
+      prefetch,
       mayCopy: (received) => this.#canRepublish(received),
       hasIdleConsumer: (signal) => admin.hasIdleConsumer(this.#topic, this.#workerName, signal),
       countReady: async () => (await cheapSize(admin, this.#topic)).ready,

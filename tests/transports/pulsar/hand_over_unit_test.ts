@@ -40,6 +40,7 @@ async function runHandOver(
     buffer,
     connection: { current: "first" },
     maxKept: 2,
+    prefetch: 1,
     mayCopy: () => true,
     hasIdleConsumer: () => Promise.resolve(false),
     countReady: () => Promise.resolve(0),

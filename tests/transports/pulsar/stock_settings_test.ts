@@ -95,6 +95,41 @@ it("none of 150 messages with a delay of under a second runs early", async (fixt
   assert.deepEqual(waitsMs.filter((waitMs) => waitMs < delayMs - 20), []);
 });
 
+it("a busy worker hands the delayed messages that arrived early to an idle one", async (fixture) => {
+  const count = 6;
+  const busy = fixture.client({ concurrency: 1 }).bq;
+  const release = Promise.withResolvers<void>();
+  let busyRuns = 0;
+  busy.handle<{ isSlow: boolean }>(SAMPLE_URN, async ({ isSlow }) => {
+    busyRuns++;
+    if (isSlow) await release.promise;
+  });
+  await busy.publish(SAMPLE_URN, { isSlow: false });
+  const runs = [busy.run()];
+  await eventually(() => busyRuns === 1);
+  await busy.publishMany(
+    Array.from(
+      { length: count },
+      () => ({ message: SAMPLE_URN, data: { isSlow: true }, delayMs: 950 }),
+    ),
+  );
+  await eventually(() => busyRuns === 2);
+
+  const idle = fixture.client({ concurrency: 1 }).bq;
+  let idleRuns = 0;
+  runs.push(idle.handle(SAMPLE_URN, () => void idleRuns++).run());
+  try {
+    // The busy worker runs one message, and may keep one more as its prefetch.
+    await eventually(() => idleRuns >= count - 2);
+    release.resolve();
+    await eventually(() => busyRuns + idleRuns >= count + 1);
+  } finally {
+    release.resolve();
+    await Promise.all([busy.stop(), idle.stop(), ...runs]);
+  }
+  assert.equal(busyRuns + idleRuns, count + 1);
+});
+
 it("redrive() keeps a dead letter whose subscription was deleted, and everyGroup delivers it", async (fixture) => {
   await fixture.createSubscription("billing");
   const billing = fixture.client({ maxAttempts: 1, deadLetter: true }, { subscription: "billing" });

@@ -3,11 +3,13 @@
  *
  * Pulsar takes a message back without counting a redelivery only when its consumer closes. Until
  * then, the worker can publish a copy to the end of the topic and acknowledge the original. It does
- * so in two cases:
+ * so in three cases:
  *
  * - The consumer has stopped receiving, and another consumer is idle. The topic must have no other
  *   subscription and no ready messages, so that the copy is next in line, and no other subscription
  *   receives it.
+ * - Delayed messages that arrived early (see `early_messages.ts`) have become due, and more of them
+ *   wait than the worker would have prefetched. The same conditions apply.
  * - A _fair_ worker, which shares its handlers among tenants, has a _surplus_: more than `maxKept`
  *   buffered messages, because earlier requests for messages cannot be withdrawn. A fair queue has
  *   its topic to itself, and if the backlog is short, the workers soon reach the copies.
@@ -36,6 +38,8 @@ export interface HandOverSetup {
   readonly connection: { readonly current: unknown };
   /** How many buffered messages are tolerated. `Infinity` unless the worker is fair. */
   readonly maxKept: number;
+  /** How many buffered messages are tolerated after early messages have become due. */
+  readonly prefetch: number;
   /** False if a copy would lose a redelivery or crash count, or the message is in a batch. */
   mayCopy(received: PulsarReceived): boolean;
   /** True if another consumer is idle, no message is ready, and no other subscription exists. */
@@ -50,6 +54,8 @@ export class HandOver {
   readonly #setup: HandOverSetup;
   readonly #closing: AbortController = new AbortController();
   #hasStoppedReceiving = false;
+  /** True from when an early message overfills the buffer, until the checks end. */
+  #hasOverfilled = false;
   #checkLoop: Promise<void> | undefined;
 
   constructor(setup: HandOverSetup) {
@@ -59,6 +65,13 @@ export class HandOver {
   /** Starts the periodic checks if there is a surplus. They continue while the surplus lasts. */
   start(): void {
     if (this.#hasSurplus) this.#checkLoop ??= this.#runChecks();
+  }
+
+  /** Called after an early message has entered the buffer. Starts the checks if it is overfull. */
+  earlyMessageBecameDue(): void {
+    if (this.#setup.buffer.length <= this.#setup.prefetch) return;
+    this.#hasOverfilled = true;
+    this.#checkLoop ??= this.#runChecks();
   }
 
   /** Records that the consumer has stopped receiving, and checks periodically until it closes. */
@@ -77,6 +90,10 @@ export class HandOver {
     return this.#setup.buffer.length > this.#setup.maxKept;
   }
 
+  get #isOverfull(): boolean {
+    return this.#hasOverfilled && this.#setup.buffer.length > this.#setup.prefetch;
+  }
+
   async #runChecks(): Promise<void> {
     const { clock, buffer } = this.#setup;
     const { signal } = this.#closing;
@@ -92,22 +109,27 @@ export class HandOver {
           await this.#shouldHandOver(bufferedBefore) && !signal.aborted &&
           !await this.#replaceWithCopies()
         ) return;
-      } while (this.#hasStoppedReceiving || this.#hasSurplus);
+      } while (this.#hasStoppedReceiving || this.#hasSurplus || this.#isOverfull);
     } catch {
       // The worker can still receive the remaining messages, or the close requeues them.
     } finally {
+      this.#hasOverfilled = false;
       this.#checkLoop = undefined;
     }
   }
 
   /** @param bufferedBefore The messages that were already buffered one interval ago. */
   async #shouldHandOver(bufferedBefore: ReadonlySet<PulsarReceived>): Promise<boolean> {
-    const { buffer, maxKept, mayCopy, countReady, hasIdleConsumer } = this.#setup;
+    const { buffer, maxKept, prefetch, mayCopy, countReady, hasIdleConsumer } = this.#setup;
     const { signal } = this.#closing;
     if (!buffer.messages.some(mayCopy)) return false;
-    const isSurplusStuck = (): boolean =>
-      buffer.messages.filter((message) => bufferedBefore.has(message)).length > maxKept;
-    if (!isSurplusStuck()) return this.#hasStoppedReceiving && await hasIdleConsumer(signal);
+    const countStuck = (): number =>
+      buffer.messages.filter((message) => bufferedBefore.has(message)).length;
+    const isSurplusStuck = (): boolean => countStuck() > maxKept;
+    if (!isSurplusStuck()) {
+      const mayShare = this.#hasStoppedReceiving || (this.#isOverfull && countStuck() > prefetch);
+      return mayShare && await hasIdleConsumer(signal);
+    }
     // If counting fails, hand over anyway. It is better for the messages to move to the end of the
     // topic than to wait here for the slowest handler.
     const readyCount = await firstOf(countReady(), signal).catch(() => 0);

@@ -11,6 +11,7 @@ import type { Plan, Progress, Report } from "@bq/core/operations";
 import { asError } from "@bq/core/transport";
 import { HTTPException } from "hono/http-exception";
 import { ExpiringCache } from "./cache.ts";
+import type { Html } from "./views/format.ts";
 
 const MAX_CACHED_PLANS = 20;
 const MAX_RUNNING_PLANS = 4;
@@ -39,8 +40,8 @@ export interface TrackedPlan {
   readonly queue: string;
   /** The filter that selected the messages. */
   readonly where: string;
-  /** For an edit, the text from the editor. Otherwise empty. */
-  readonly change: string;
+  /** For an edit, a description of what it changes. Otherwise empty. */
+  readonly change: Html | "";
   /** The request that created the plan, so that its page can resubmit it, such as for a trial. */
   readonly request: {
     readonly query: Readonly<Record<string, string | undefined>>;

@@ -14,30 +14,28 @@
  * @module
  */
 
-import { BabelQueueError, type JsonObject } from "@bq/core";
+import { BabelQueueError } from "@bq/core";
 import type { Schedule } from "@bq/core/companion";
 import {
-  type EditOptions,
   locationOf,
   type Plan,
   planDrop,
   planDropTimers,
-  planEdit,
   planRedrive,
   planRunSchedule,
   planSendTimers,
 } from "@bq/core/operations";
 import type { Context, Hono, MiddlewareHandler } from "hono";
 import { HTTPException } from "hono/http-exception";
-import { clearTextWarnings } from "../files/clear_text.ts";
 import { withExactNumbers } from "../text/exact_numbers.ts";
-import { parseEdit } from "./changes.ts";
+import { planMaskedEdit } from "./edit_plan.ts";
 import { selectsOnlyJobs } from "./job_selection.ts";
 import { readOperation, readScope, readSelection } from "./plan_request.ts";
 import { findWithoutReceiving } from "./reading.ts";
 import type { Site } from "./site.ts";
 import { fatesOf } from "./trial.ts";
 import { editableText, editPage } from "./views/edit.ts";
+import type { Html } from "./views/format.ts";
 import { planPage } from "./views/plan.ts";
 import { removalPage } from "./views/schedules.ts";
 
@@ -105,6 +103,7 @@ export function addPlanRoutes(app: Hono, site: Site): void {
       ...(refs.length > 0 && { refs }),
     };
     let plan: Plan;
+    let change: Html | "" = "";
     let hasOnlyJobs = false;
     try {
       const browsesDeadLetters = ["redrive", "drop", "edit"].includes(operation.kind);
@@ -129,12 +128,10 @@ export function addPlanRoutes(app: Hono, site: Site): void {
           plan = await planDrop(site.bq, deadLetterQueue, scanOptions);
           break;
         case "edit":
-          plan = await planEditWithWarnings(site, deadLetterQueue, {
+          ({ plan, change } = await planMaskedEdit(site, deadLetterQueue, operation, {
             ...scanOptions,
             ...targetOptions,
-            change: parseEdit(operation.text, operation.whole),
-            check: (urn: string, data: JsonObject): unknown => site.options.check?.(urn, data),
-          });
+          }));
           break;
       }
     } catch (error) {
@@ -149,7 +146,7 @@ export function addPlanRoutes(app: Hono, site: Site): void {
       plan,
       queue,
       where,
-      change: operation.kind === "edit" ? operation.text : "",
+      change,
       // The plan's page can resubmit this request. Omit `trial`, so that it can plan the rest.
       request: { query: c.req.query(), form: [...form].filter(([name]) => name !== "trial") },
       picked: ref === "" ? refs.length : 0,
@@ -197,23 +194,6 @@ export function addPlanRoutes(app: Hono, site: Site): void {
     if (trackedPlan.progress !== undefined) trackedPlan.stop.abort();
     return c.redirect(site.link("job", { id: trackedPlan.id }), 303);
   });
-}
-
-/** Plans an edit, and warns if it overwrites a ciphertext that the editor did not mask. */
-async function planEditWithWarnings(
-  site: Site,
-  queue: string,
-  options: EditOptions,
-): Promise<Plan> {
-  const warnings = new Set<string>();
-  const change: EditOptions["change"] = async (original, message) => {
-    const edited = await options.change(original, message);
-    const stages = { original, decrypted: original, edited, stored: edited };
-    for (const warning of clearTextWarnings(stages)) warnings.add(warning);
-    return edited;
-  };
-  const plan = await planEdit(site.bq, queue, { ...options, change });
-  return { ...plan, warnings: [...plan.warnings, ...warnings] };
 }
 
 /** Loads the schedule that the request names. Only this inspector's queues are considered. */

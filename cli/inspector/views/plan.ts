@@ -231,9 +231,7 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
     ["Skipped", skippedCounts(tracked)],
     [
       "Change",
-      change === ""
-        ? undefined
-        : html`<pre>${displayText(change.replaceAll("\r\n", "\n"), 2_000)}</pre>`,
+      change || undefined,
     ],
   ]);
   if (plan.count === 0) {

@@ -12,7 +12,7 @@ import { uuid } from "../../core/uuid.ts";
 import { EventLoopYield } from "../../internal/util/event_loop_yield.ts";
 import type { Outgoing, PublishOutcome } from "../../transports/kit/transport.ts";
 import type { Link } from "./link.ts";
-import { isTick, readRecord, readRecords } from "./ticks/record.ts";
+import { isTick, readRecord, readRecords, releaseKey } from "./ticks/record.ts";
 import type { StoredTimer } from "./store/store.ts";
 import { asSent } from "./timers/sent_timers.ts";
 import { decodeTimer, encodeTimer, PARKED_AT_MS, type Timer } from "./timers/timer.ts";
@@ -142,6 +142,15 @@ export async function waitingTick(link: Link, name: string): Promise<ListedTimer
 export async function scheduleNames({ calls, names }: Link): Promise<ReadonlyMap<string, string>> {
   const schedules = await readRecords(calls, names);
   return new Map(schedules.map(({ record: { timer, name } }) => [timer.id, name]));
+}
+
+/** Returns a function that names the schedule of a tick, unless that schedule has been removed. */
+export async function createScheduleFinder(
+  { calls, names }: Link,
+): Promise<(timer: ListedTimer) => string | undefined> {
+  const schedules = (await readRecords(calls, names)).filter(({ record }) => !record.ended);
+  const byKey = new Map(schedules.map(({ record: { name } }) => [releaseKey(names, name), name]));
+  return ({ record }) => byKey.get(record.id.replace(/#\d+$/, ""));
 }
 
 /** Returns true if the timer could be decoded, so that its message can be sent. */

@@ -16,6 +16,8 @@ import { diagnose, planPause, planRunSchedule, statuses } from "@bq/core/operati
 import { mapProvider } from "@bq/core/schema";
 import { fakeClock } from "@bq/core/testing";
 import assert from "node:assert/strict";
+import { linkOf } from "../../features/companion/admin.ts";
+import { dropTimers, timerPages } from "../../features/companion/timer_changes.ts";
 import { assertExitCode, valuesIn } from "./command.ts";
 import { type Crew, crewTest, DAY_MS } from "./crew.ts";
 import { linkTo, visibleText, Visit } from "./inspector/site.ts";
@@ -25,6 +27,14 @@ const DISTANT_RULE = { nextRun: () => new Date("2100-01-01"), getPattern: () => 
 const textOf = (bytes: Uint8Array): string => new TextDecoder().decode(bytes);
 const listSchedules = async (crew: Crew) =>
   valuesIn(assertExitCode(await crew.bq("schedules list --json")));
+
+/** Removes the stored ticks, as if they had been released and no instance had stored the next. */
+async function loseTicks(crew: Crew): Promise<void> {
+  const link = await linkOf(crew.client());
+  for await (const ticks of timerPages(link, "orders", ({ isTick }) => isTick)) {
+    await dropTimers(link, ticks.map(({ record }) => record));
+  }
+}
 
 async function messagesInState(crew: Crew, wanted: string) {
   const all = await Array.fromAsync(crew.client().peek("orders"));
@@ -51,7 +61,7 @@ crewTest("a late schedule is reported by statuses(), diagnose() and the metrics"
   const script = crew.client("script", { clock: fakeClock(Date.now() - 3.5 * DAY_MS) });
   await script.schedule("sync", { everyMs: 1_000 }, ORDER, {});
   await script.close();
-  assertExitCode(await crew.bq("timers drop orders -y"));
+  await loseTicks(crew);
   const bq = crew.client();
   const { state, condition, label, reason } = (await statuses(bq))[0]!.status;
   assert.deepEqual({ state, condition, label }, {
@@ -173,11 +183,11 @@ crewTest(
   },
 );
 
-crewTest("planRunSchedule() sends a tick that was dropped after planning", async (crew) => {
+crewTest("planRunSchedule() sends a tick that has left the store since planning", async (crew) => {
   const bq = crew.client();
   await bq.schedule("nightly", DISTANT_RULE, ORDER, {});
   const plan = await planRunSchedule(bq, "nightly");
-  assertExitCode(await crew.bq("timers drop orders -y"));
+  await loseTicks(crew);
   await plan.apply();
   assert.equal((await messagesInState(crew, "ready")).length, 1);
 });

@@ -177,6 +177,12 @@ async function* readMessages(
           "message now",
       );
     }
+    if (line.isDeadLetter && target === undefined) {
+      refuse(
+        "the entry is a dead letter, but does not name its dead-letter queue; specify that queue " +
+          "as the target, or a work queue to run the message again",
+      );
+    }
     const queue = target ?? line.queue;
     yield withTarget(
       bq,

@@ -44,6 +44,7 @@ import {
   tally,
   type Write,
 } from "../model/plan.ts";
+import { liveTicks, type Match, waitingParents } from "./timer_exceptions.ts";
 import { Review } from "./review.ts";
 import { untilAborted } from "../reading/timers.ts";
 import type { DropOptions, WriterOptions } from "./writers.ts";
@@ -54,11 +55,15 @@ export type TimerOptions = Pick<WriterOptions, "where" | "max" | "signal">;
 /** Drops or sends a batch of timers, and returns an error for each timer that failed. */
 type ChangeTimers = (timers: readonly ListedTimer[], source: Source) => Promise<readonly Error[]>;
 
+/** The number of matching timers whose job records are read in one call. */
+const MATCHES_PER_READ = 100;
+
 const TIMER_CHECKS = { where: LOOK_CHECKS.where, max: checkMaxOption, signal: abortSignal };
 
 /**
  * Plans to remove timers permanently, including retries, parked timers and unreadable timers. It
- * does not need the broker. A job that waits for a removed timer becomes `failed`.
+ * does not need the broker. A job that waits for a removed timer becomes `failed`. The next tick of
+ * a schedule stays, unless it is parked.
  *
  * @param bq A client with a companion.
  * @param queue The queue whose timers are removed.
@@ -84,7 +89,8 @@ export async function planDropTimers(
 
 /**
  * Plans to send timers to the broker before they are due, or to retry parked timers. It needs no
- * worker. If a schedule's tick is not due yet, it stays in place and an extra tick is sent.
+ * worker. If a schedule's tick is not due yet, it stays in place and an extra tick is sent. A
+ * parent job that waits for its parts stays, unless the filter names its `id` or `ref`.
  *
  * @param bq A client with a companion.
  * @param queue The queue whose timers are sent.
@@ -231,10 +237,22 @@ async function buildPlan(
   const sample: FoundMessage[] = [];
   const notes = new Set<string>();
   let examinedCount = 0;
-  for await (const timer of timers) {
-    const message = toMessage(bq, timer);
-    examinedCount++;
-    if (!selection.matches(message)) continue;
+  const exceptions = action === "now" ? waitingParents(bq, where) : liveTicks(bq);
+  const limit = Math.min(max, selection.max);
+  /** Yields the timers to change. It reads no further than the plan's limit requires. */
+  async function* selectTimers(): AsyncGenerator<Match> {
+    const matches: Match[] = [];
+    for await (const timer of timers) {
+      const message = toMessage(bq, timer);
+      examinedCount++;
+      if (!selection.matches(message)) continue;
+      matches.push({ timer, message });
+      if (matches.length < Math.min(MATCHES_PER_READ, limit - plannedHashes.size)) continue;
+      yield* await exceptions.filter(matches.splice(0));
+    }
+    yield* await exceptions.filter(matches);
+  }
+  for await (const { timer, message } of selectTimers()) {
     if (action === "now") {
       if (!isReadable(timer)) {
         tally(skippedByReason, "unreadable");
@@ -268,7 +286,7 @@ async function buildPlan(
       );
     }
     if (sample.length < SAMPLE_SIZE) sample.push(message.toFoundMessage());
-    if (plannedHashes.add(hashTimer(timer)).size >= Math.min(max, selection.max)) break;
+    if (plannedHashes.add(hashTimer(timer)).size >= limit) break;
   }
   selection.assertNoNearMiss();
   const reviewFindings = await review.result(examinedCount);
@@ -283,7 +301,12 @@ async function buildPlan(
     targets: Object.fromEntries(countByTarget),
     sample,
     ...reviewFindings,
-    warnings: [...reviewFindings.warnings, ...selection.warnings, ...jobs.warnings ?? []],
+    warnings: [
+      ...reviewFindings.warnings,
+      ...exceptions.warnings(),
+      ...selection.warnings,
+      ...jobs.warnings ?? [],
+    ],
     notes: [...notes, ...jobs.notes ?? []],
     apply: applyOnce(
       bq,

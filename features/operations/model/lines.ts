@@ -34,6 +34,8 @@ export interface ImportedLine extends RawMessage {
   readonly queue: unknown;
   /** True for an export line, false for a plain envelope. */
   readonly exported: boolean;
+  /** True for a plain envelope with `dead_letter`. Its `queue` is where it would run again. */
+  readonly isDeadLetter?: boolean;
   /** True if the line passes for an export line, but may be plain data with a `body` field. */
   readonly mayBePlainRow?: boolean;
   /** True if the broker was delaying the message when it was exported. False for a timer. */
@@ -123,7 +125,8 @@ export function readLine(
           "value; import the output of 'bq export' instead",
       );
     }
-    return { queue, exported: isExportLine, body: encodeUtf8(text), headers: {} };
+    const isDeadLetter = isObject(line["dead_letter"]);
+    return { queue, exported: isExportLine, isDeadLetter, body: encodeUtf8(text), headers: {} };
   }
   const headers = line["headers"] ?? {};
   if (!isObject(headers) || Object.values(headers).some((value) => typeof value !== "string")) {

@@ -181,7 +181,7 @@ export class Declaration {
       return await this.#storeTick(stored, {
         afterMs: coveredUntilMs,
         serial: serial + 1,
-        lastAtMs: tickMs,
+        lastAtMs: Math.max(tickMs, lastAtMs ?? 0), // A manual run may be later than a missed tick.
         contestedAtMs,
       });
     }

@@ -28,7 +28,7 @@ export interface Schedule {
    * the past means that no instance is running the schedule.
    */
   readonly nextAtMs: number | null;
-  /** The time of the previous tick, if known. */
+  /** The time of the previous tick or of a later manual run, if known. */
   readonly lastAtMs?: number | undefined;
   /** The rule as text, or null if it cannot be shown. Absent if release 0.5.0 stored the tick. */
   readonly rule?: string | null | undefined;

@@ -12,6 +12,7 @@ import { tickIn, tickMeta } from "../../../internal/util/tick_meta.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import type { Outgoing } from "../../../transports/kit/transport.ts";
 import { linkOf } from "../../companion/admin.ts";
+import { recordManualRun } from "../../companion/ticks/manual_runs.ts";
 import { decodeTimer, DUE_MEMBER } from "../../companion/timers/timer.ts";
 import { type ListedTimer, scheduleNames } from "../../companion/timer_changes.ts";
 import type { Source } from "../../redrive/source.ts";
@@ -25,6 +26,7 @@ export async function sendExtraTicks(
 ): Promise<Error[]> {
   if (ticks.length === 0) return [];
   const messages: Outgoing[] = [];
+  const names: (string | undefined)[] = [];
   let nameById: ReadonlyMap<string, string> | undefined;
   for (const { record } of ticks) {
     const { body, headers: storedHeaders = {}, key } = decodeTimer(record.data).message;
@@ -32,6 +34,7 @@ export async function sendExtraTicks(
     const tick = tickIn(orUndefined(() => JSON.parse(bodyText).meta));
     // Ticks stored by release 0.5.0 do not include their schedule's name, so look it up.
     const name = tick?.name ?? (nameById ??= await scheduleNames(await linkOf(bq))).get(record.id);
+    names.push(name);
     const id = uuid();
     const nowMs = Math.floor(source.clock.now());
     const meta = {
@@ -51,5 +54,11 @@ export async function sendExtraTicks(
     });
   }
   const outcomes = await source.publish(ticks[0]!.target, messages);
+  const link = await linkOf(bq);
+  const sentAtMs = Math.floor(source.clock.now());
+  const sentNames = names.filter((name, index): name is string =>
+    name !== undefined && !("error" in outcomes[index]!)
+  );
+  await Promise.all(sentNames.map((name) => recordManualRun(link, name, sentAtMs)));
   return outcomes.flatMap((outcome) => "error" in outcome ? [outcome.error] : []);
 }

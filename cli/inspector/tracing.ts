@@ -132,7 +132,7 @@ async function tryFindJob(site: Site, id: string): Promise<JobDetails | undefine
   const job = await tryWithin(
     site,
     RESULT_WAIT_MS,
-    (signal) => findJob(site.bq, id, { queues, signal }),
+    (signal) => findJob(site.bq, id, { allParts: true, queues, signal }),
   );
   return job?.queue === null ? undefined : job;
 }

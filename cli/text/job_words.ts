@@ -73,11 +73,12 @@ export function isUnfinished({ state }: FoundJob): boolean {
   return state === "waiting" || state === "running" || state === "retrying";
 }
 
-/** Describes how many of a job's parts have ended or failed; undefined if it has no parts. */
-export function partCounts({ parts }: FoundJob): string | undefined {
+/** Describes how many of a job's parts have ended, and how; undefined if it has no parts. */
+export function partCounts({ parts, cancelledPartCount }: JobDetails): string | undefined {
   if (parts === undefined) return undefined;
   const failed = parts.failed ? `, ${number(parts.failed)} failed` : "";
-  return `${number(parts.ended)} of ${number(parts.total)} parts finished${failed}`;
+  const cancelled = cancelledPartCount ? `, ${number(cancelledPartCount)} cancelled` : "";
+  return `${number(parts.ended)} of ${number(parts.total)} parts finished${failed}${cancelled}`;
 }
 
 /** Combines `partCounts` and `progressOf`; undefined if the job has neither. */

@@ -29,6 +29,7 @@ import {
 } from "./format.ts";
 import { retryButton } from "./job_retry.ts";
 import { factList, formatLocation, layout } from "./layout.ts";
+import { paged } from "./pager.ts";
 
 /** The CSS class of each job state's badge. `ready` and `inFlight` are used only for colour. */
 const CHIP_CLASSES: Readonly<Record<JobDetails["state"], string>> = {
@@ -60,8 +61,11 @@ export function jobHeader(site: Site, { id, urn, queue }: JobDetails): Html {
   `;
 }
 
-/** Renders a job's page, which refreshes itself if the job is unfinished. */
-export function jobStatusPage(site: Site, job: JobDetails): Html {
+/**
+ * Renders a job's page, which refreshes itself if the job is unfinished. `job` must have been read
+ * with `allParts`, and `page` selects a page of those parts.
+ */
+export function jobStatusPage(site: Site, job: JobDetails, page?: string): Html {
   const { id, urn, queue, sinceMs, dueAtMs, worker, attempt, parentId, parts } = job;
   const progress = progressOf(job);
   const nowMs = site.now();
@@ -102,7 +106,7 @@ export function jobStatusPage(site: Site, job: JobDetails): Html {
     </div>
     <div id="job" data-live>
       <section class="card">${details}</section>
-      ${failedPartsTable(site, job)}
+      ${unsuccessfulParts(site, job, page)}
     </div>
   `;
   const everyMs = (parts?.total ?? 0) > MAX_PARTS_FOR_FAST_REFRESH ? 15_000 : 2_000;
@@ -110,7 +114,7 @@ export function jobStatusPage(site: Site, job: JobDetails): Html {
   return layout(site, {
     title: "Job",
     parents,
-    ...(isUnfinished(job) && { live: { everyMs, from: site.link("jobs", { id }) } }),
+    ...(isUnfinished(job) && { live: { everyMs, from: site.link("jobs", { id, page }) } }),
   }, content);
 }
 
@@ -156,35 +160,50 @@ function deadLetterLink(site: Site, job: JobDetails): Html | undefined {
   return html`<a class="button" href="${href}">Find its dead letter</a>`;
 }
 
-function failedPartsTable(site: Site, { failedParts = [], parts }: JobDetails): Html | undefined {
-  if (failedParts.length === 0) return undefined;
-  // `failedParts` is limited in length, so it may list only some of the failed parts.
-  const failedCount = Math.max(failedParts.length, parts?.failed ?? 0);
-  const countPrefix = failedParts.length < failedCount && `${formatCount(failedParts.length)} of `;
-  const rows = failedParts.map((part) =>
+/** Renders one page of the parts that did not succeed: first the failed, then the cancelled. */
+function unsuccessfulParts(
+  site: Site,
+  job: JobDetails,
+  page: string | undefined,
+): Html | undefined {
+  const { id, failedParts = [], cancelledParts = [] } = job;
+  const pageUrl = (page: string): string => `${site.link("jobs", { id, page })}#parts`;
+  const { items, pager } = paged([...failedParts, ...cancelledParts], page, pageUrl);
+  if (items.length === 0) return undefined;
+  // A failed part may be counted but not listed, if it has expired or is on a hidden queue.
+  const failedCount = Math.max(failedParts.length, job.parts?.failed ?? 0);
+  const countPrefix = failedParts.length < failedCount
+    ? `${formatCount(failedParts.length)} of `
+    : "";
+  const title = [
+    failedParts.length > 0 && countPrefix + countWithNoun(failedCount, "failed part"),
+    cancelledParts.length > 0 && countWithNoun(cancelledParts.length, "cancelled part"),
+  ].filter(Boolean).join(", ");
+  const rows = items.map((part) =>
     html`
       <tr>
         ${jobHeader(site, part)}
-        <td data-label="Error">${jobError(part)}</td>
+        <td data-label="Outcome">${part.state === "failed" ? jobError(part) : jobChip(part)}</td>
         <td>${deadLetterLink(site, part)}</td>
       </tr>
     `
   );
   return html`
-    <section class="card">
+    <section class="card" id="parts">
       <div class="toolbar">
-        <h2>${countPrefix}${countWithNoun(failedCount, "failed part")}</h2>
+        <h2>${title}</h2>
       </div>
       <table class="rows jobs parts">
         <thead>
           <tr>
             <th>Part</th>
-            <th>Error</th>
+            <th>Outcome</th>
             <th>Actions</th>
           </tr>
         </thead>
         <tbody>${rows}</tbody>
       </table>
     </section>
+    ${pager}
   `;
 }

@@ -62,6 +62,13 @@ export interface JobDetails extends FoundJob {
   readonly parentId?: string;
   /** The first 50 failed parts, if this job has parts. Only `findJob` sets it. */
   readonly failedParts?: readonly JobDetails[];
+  /**
+   * The first 50 cancelled parts, if there are any and this job is not cancelled itself. Only
+   * `findJob` sets it.
+   */
+  readonly cancelledParts?: readonly JobDetails[];
+  /** The number of cancelled parts. It is set together with `cancelledParts`. */
+  readonly cancelledPartCount?: number;
 }
 
 type ReportedRun = Required<Pick<JobDetails, "sinceMs" | "worker">> & { readonly queue: string };
@@ -71,7 +78,7 @@ const OPTION_CHECKS = { queues: queueList, signal: abortSignal };
 
 /** Maximum number of records that the second scan of `scanActiveJobs` checks for stuck jobs. */
 const MAX_OLDER_RECORDS = 2_000;
-const MAX_FAILED_PARTS = 50;
+const MAX_LISTED_PARTS = 50;
 
 /**
  * Lists the jobs that are running or waiting for their parts.
@@ -117,20 +124,21 @@ export async function listJobs(
 }
 
 /**
- * Reads one job, with its failed parts.
+ * Reads one job, with its failed and cancelled parts.
  *
  * @param bq A client with a companion.
  * @param id The id of the job.
  * @param options `queues` hides jobs on other queues, including the job's parent and parts.
+ *   `allParts` lifts the limit of 50 failed and 50 cancelled parts.
  * @returns The job, or undefined if it has no record or is hidden.
  * @internal Exported for the packages of this library.
  */
 export async function findJob(
   bq: BabelQueue,
   id: string,
-  options: Pick<TraceOptions, "queues" | "signal"> = {},
+  options: Pick<TraceOptions, "queues" | "signal"> & { readonly allParts?: boolean } = {},
 ): Promise<JobDetails | undefined> {
-  const { queues, signal } = checkOptions(options, OPTION_CHECKS);
+  const { queues, signal, allParts } = checkOptions(options, { ...OPTION_CHECKS, allParts: flag });
   text("id", id);
   const records = new Records(await linkOf(requireClient(bq)));
   const readVisible = async (id: string | undefined): Promise<JobRecord | undefined> => {
@@ -145,20 +153,30 @@ export async function findJob(
   const runs = state === "running"
     ? await untilAborted(readReportedRuns(records), signal)
     : undefined;
+  const maxParts = allParts ? Infinity : MAX_LISTED_PARTS;
   const failedParts: JobDetails[] = [];
-  // `group.ended` counts the parts that have finished. If none has, none can have failed.
+  const cancelledParts: JobDetails[] = [];
+  let cancelledPartCount = 0;
+  // `group.ended` counts the parts that have finished. If none has, there is nothing to list.
   for await (
     const [id, part] of readRecords(records, group?.ended ? partIdsOf(group) : [], signal)
   ) {
-    if (part.state !== "failed" || !isInQueues(queues, part)) continue;
-    failedParts.push(toDetails(id, part));
-    if (failedParts.length === MAX_FAILED_PARTS) break;
+    if (!isInQueues(queues, part)) continue;
+    if (part.state === "failed" && failedParts.length < maxParts) {
+      failedParts.push(toDetails(id, part));
+    }
+    // Cancelling a parent cancels all its unfinished parts, so they need no list.
+    if (part.state === "cancelled" && state !== "cancelled") {
+      cancelledPartCount++;
+      if (cancelledParts.length < maxParts) cancelledParts.push(toDetails(id, part));
+    }
   }
   const [job] = await describeJobs(records, [[id, record]], runs, signal);
   return {
     ...job!,
     ...(await readVisible(parentId) && { parentId: parentId! }),
     ...(group && { failedParts }),
+    ...(cancelledPartCount > 0 && { cancelledParts, cancelledPartCount }),
   };
 }
 

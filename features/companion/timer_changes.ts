@@ -12,7 +12,7 @@ import { uuid } from "../../core/uuid.ts";
 import { EventLoopYield } from "../../internal/util/event_loop_yield.ts";
 import type { Outgoing, PublishOutcome } from "../../transports/kit/transport.ts";
 import type { Link } from "./link.ts";
-import { isTick, readRecord, readRecords, releaseKey } from "./ticks/record.ts";
+import { encodeRecord, isTick, readRecord, readRecords, releaseKey } from "./ticks/record.ts";
 import type { StoredTimer } from "./store/store.ts";
 import { asSent } from "./timers/sent_timers.ts";
 import { decodeTimer, encodeTimer, PARKED_AT_MS, type Timer } from "./timers/timer.ts";
@@ -49,6 +49,8 @@ export const MAX_IDS_PER_FIND = 500;
 const MAX_TIMERS_PER_PAGE = 100;
 /** If the operator's process dies during a send, workers take over its timers after this time. */
 const LEASE_MS = 30_000;
+/** The instances that declare a schedule write its record too, so a swap can lose. */
+const MAX_SWAP_TRIES = 3;
 
 /**
  * Yields a queue's timers, and then those of its topic or address, as one batch per store read.
@@ -136,6 +138,28 @@ export async function waitingTick(link: Link, name: string): Promise<ListedTimer
   throw cannotRun(
     "its next run is not stored; check that a running instance declares the schedule",
   );
+}
+
+/**
+ * Records an operator's run as the schedule's last run. It never rejects, because the run's message
+ * is already sent, and an error would make the operator send it again.
+ */
+export async function recordManualRun(link: Link, name: string, atMs: number): Promise<void> {
+  const { calls, shared, names, writer } = link;
+  for (let tries = 0; tries < MAX_SWAP_TRIES; tries++) {
+    const stored = await readRecord(shared, names, name).catch(() => undefined);
+    if (stored === undefined || stored.record.ended) return;
+    const lastAtMs = Math.max(stored.record.lastAtMs ?? 0, atMs);
+    const timers = [encodeRecord(names, { ...stored.record, lastAtMs }, writer.nextId())];
+    // Running a schedule needs only read access to the store, so a refusal is caught inside the
+    // call, where it does not count as an outage.
+    const [isStored] = await calls.call(
+      "store a schedule",
+      (store, signal) =>
+        store.swap([{ expected: stored.storedAs, timers }], signal, true).catch(() => []),
+    ).catch(() => []);
+    if (isStored !== false) return;
+  }
 }
 
 /** Returns a map from the timer id of each schedule's next tick to the schedule's name. */

@@ -3,6 +3,7 @@
  * _parts_ of a parent: the jobs that it waits for.
  *
  * @module
+ * @level short
  */
 
 import { Jobs } from "@bq/core/jobs";

@@ -3,6 +3,7 @@
  * message that a schedule publishes when it is due.
  *
  * @module
+ * @level short
  */
 
 import { memory } from "@bq/core";

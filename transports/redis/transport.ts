@@ -57,7 +57,9 @@ export interface RedisTransport extends Transport {
    * Lists ready, delayed and in-flight messages, in that order, without removing them. In the zset
    * layout, the `attempts` of an in-flight message includes the current delivery.
    *
-   * A cursor is a list index, so it shifts when earlier messages leave the queue.
+   * A cursor keeps its position when other messages leave the queue. If its own message and the
+   * next have both left, the listing restarts at the first message in that state. The cursor of an
+   * in-flight message is only an index.
    */
   peek(queue: string, options?: PeekOptions): AsyncIterable<Peeked>;
   /** Counts a queue's messages atomically. It also works on a dead-letter queue. */

@@ -15,7 +15,10 @@
  * as were delayed then, and pages by index from there to the tail. If the indexes shift during that
  * part, it may miss or repeat messages, and warns once.
  *
- * In-flight messages are paged by index alone. Only ready messages can be removed.
+ * A peek that continues after a cursor finds its first anchor with `cursor.ts`.
+ *
+ * In-flight messages are paged by index alone, also across cursors: they change so quickly that
+ * restarting at their head might never finish. Only ready messages can be removed.
  *
  * Removing many messages deep in a long list is slow. The cost of a filtered redrive or drop grows
  * much faster than the queue, and `--rate` only spreads that cost over time.
@@ -27,7 +30,6 @@ import {
   BabelQueueError,
   type Peeked,
   type PeekOptions,
-  readCursor,
   type TransportContext,
 } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
@@ -36,9 +38,12 @@ import type { BrokerConnection } from "../connection.ts";
 import { connectionError } from "../errors.ts";
 import type { Layout, QueueLayout } from "../layouts/layout.ts";
 import { REMOVE } from "../lua/scripts.ts";
-import { Trail } from "./trail.ts";
+import { type Cursor, findContinuation, formatCursor, parseCursor } from "./cursor.ts";
+import { hashMessage, Trail } from "./trail.ts";
 
 const FIRST_PAGE_SIZE = 16;
+/** How many messages after a cursor's index are searched for the cursor's message. */
+const CURSOR_LOOKAHEAD = 100;
 /**
  * The page size doubles while pages are smaller than this, because Redis walks the list to find
  * each page, which makes many small pages slow. Measured in `bench/operations`.
@@ -51,8 +56,6 @@ const MAX_REMOVE_MESSAGES = 1_000;
 const MAX_REMOVE_BYTES = 1_048_576;
 
 const STATES = ["ready", "delayed", "inFlight"] as const;
-/** A cursor has the form `<index in STATES>_<index of the message>`. */
-const CURSOR_PATTERN = /^([012])_(\d{1,15})$/;
 
 /**
  * The state of the ready list between two of this browser's removals. Revisions link only forward,
@@ -142,15 +145,14 @@ export class Browser {
 
   /** Lists messages: ready, then delayed, then in flight. */
   async *peek({ max = 100, after }: PeekOptions): AsyncGenerator<Peeked> {
-    const [firstStateIndex = 0, lastYieldedIndex = -1] = after === undefined
-      ? []
-      : readCursor(this.#queue, after, CURSOR_PATTERN).map(Number);
+    const cursor = after === undefined ? undefined : parseCursor(this.#queue, after);
     let remaining = max;
     for (const [stateIndex, state] of STATES.entries()) {
       const key = this.#layout.keysByState[state];
-      if (key === null || stateIndex < firstStateIndex) continue;
-      const startIndex = stateIndex === firstStateIndex ? lastYieldedIndex + 1 : 0;
-      let anchor: Anchor = { index: startIndex, revision: this.#revision, stored: undefined };
+      if (key === null || stateIndex < (cursor?.stateIndex ?? 0)) continue;
+      let anchor: Anchor = stateIndex === cursor?.stateIndex
+        ? await this.#findAnchorAfter(cursor, key)
+        : { index: 0, revision: this.#revision, stored: undefined };
       const trail = new Trail();
       // How many more messages to yield before paging by index. Unlimited until a restart.
       let anchoredYieldsLeft = Infinity;
@@ -165,6 +167,7 @@ export class Browser {
           hasWarnedOfShift = true;
           this.#warnOfShift();
         }
+        const fingerprints = state === "inFlight" ? [] : members.map(hashMessage);
         const nextMember = members.length > count ? members.pop() : undefined; // The next anchor.
         // Start at one byte per message, so that the page stops growing even if all are empty.
         let pageBytes = pageSize;
@@ -176,10 +179,16 @@ export class Browser {
           const member = members[i]!;
           pageBytes += member.length;
           // `add` records the message, and returns false if it was yielded before stepping back.
-          const isNew = state === "inFlight" || trail.add(member);
+          const isNew = state === "inFlight" || trail.add(fingerprints[i]!);
           if (!isNew) continue;
           const { body, headers } = this.#unpack(member);
-          const peeked = { body, headers, state, cursor: `${stateIndex}_${start + i}` };
+          const position = formatCursor(
+            stateIndex,
+            start + i,
+            fingerprints[i],
+            fingerprints[i + 1],
+          );
+          const peeked = { body, headers, state, cursor: position };
           if (state === "ready") this.#attachOrigin(peeked, member, start + i, revision);
           remaining--;
           anchoredYieldsLeft--;
@@ -192,6 +201,14 @@ export class Browser {
         if (pageBytes < TARGET_PAGE_BYTES) pageSize *= 2;
       }
     }
+  }
+
+  #findAnchorAfter(cursor: Cursor, key: string): Promise<Anchor> {
+    return this.#withLock("peek at", async () => {
+      const readRange = (start: number, count: number) => this.#readRange(key, start, count);
+      const continuation = await findContinuation(cursor, CURSOR_LOOKAHEAD, readRange);
+      return { ...continuation, revision: this.#revision };
+    });
   }
 
   #warnOfShift(): void {

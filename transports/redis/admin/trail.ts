@@ -35,8 +35,7 @@ export class Trail {
   }
 
   /** Adds the list's next message. Returns false, and adds nothing, if it is only being reread. */
-  add(message: Uint8Array): boolean {
-    const fingerprint = hashMessage(message);
+  add(fingerprint: number): boolean {
     const knownIndex = this.#rereadIndex === undefined
       ? -1
       : this.#fingerprints.indexOf(fingerprint, this.#rereadIndex);
@@ -47,7 +46,7 @@ export class Trail {
 }
 
 /** Hashes to 53 bits, to fit a number. Reads four bytes at a time, as it runs on every message. */
-function hashMessage(bytes: Uint8Array): number {
+export function hashMessage(bytes: Uint8Array): number {
   const { length } = bytes;
   let [high, low] = [0x811c9dc5 ^ length, 0x9e3779b9 | 0];
   for (let i = 0; i < length; i += 4) {

@@ -54,11 +54,16 @@ export function inspector(
   return createHandler(new Site(bq, checkedOptions(options)));
 }
 
-/** Creates the fetch handler for a `Site`, the state that an inspector's pages share. */
-export function createHandler(site: Site): (request: Request) => Promise<Response> {
+/**
+ * Creates the fetch handler for a `Site`, the state that an inspector's pages share. `bindings` is
+ * whatever the server passes after the request, in which `readForm` may find a parsed body.
+ */
+export function createHandler(
+  site: Site,
+): (request: Request, bindings?: unknown) => Promise<Response> {
   const app = createApp(site);
   const hosts = (site.options.hosts ?? []).map((name) => name.toLowerCase());
-  return async (request) => {
+  return async (request, bindings) => {
     checkRequest(request);
     if (!isKnownHost(request, hosts)) {
       return plainTextError(
@@ -76,7 +81,7 @@ export function createHandler(site: Site): (request: Request) => Promise<Respons
     const verdict = await site.options.authorize(request);
     if (isResponse(verdict)) return verdict;
     if (verdict !== true) return plainTextError(403, "Cannot open the inspector: access is denied");
-    return withSecurityHeaders(await app.fetch(request));
+    return withSecurityHeaders(await app.fetch(request, bindings));
   };
 }
 

@@ -18,11 +18,16 @@ import type { Context, Hono } from "hono";
 import { HTTPException } from "hono/http-exception";
 import { withCompanionHint } from "../text/companion_hint.ts";
 import { isUnfinished, JOB_STATES, NO_RECORD } from "../text/job_words.ts";
+import { readForm } from "./form.ts";
+import { beforeChange, duringChange } from "./outage.ts";
+import { listUrlOf } from "./plan_origin.ts";
 import { type RetryScope, TRIAL_SIZE } from "./plans.ts";
 import type { Site } from "./site.ts";
+import { warnOfTrialFailures } from "./trial.ts";
 import { jobSearchPage, jobsPage, jobsWithoutCompanion } from "./views/job_list.ts";
 import { retryConsentPage, retryOrigin } from "./views/job_retry.ts";
 import { cancelPage, jobStatusPage } from "./views/job_status.ts";
+import { lateCancelPage } from "./views/outcome.ts";
 import { PAGE_SIZE } from "./views/pager.ts";
 import { createPlanningSignal, requireWrite } from "./writing.ts";
 
@@ -33,7 +38,7 @@ export function addJobRoutes(app: Hono, site: Site): void {
   app.get("/jobs", async (c) => {
     if (!hasCompanion(bq)) return c.html(jobsWithoutCompanion(site));
     if (c.req.query("id") !== undefined) {
-      return c.html(jobStatusPage(site, await requireJob(c, site)));
+      return c.html(jobStatusPage(site, await requireJob(c, site), c.req.query("page")));
     }
     const [stateName, urn, after] = ["state", "urn", "after"].map((name) =>
       c.req.query(name)?.trim() || undefined
@@ -64,42 +69,49 @@ export function addJobRoutes(app: Hono, site: Site): void {
   // Only creates the plan (a preview). `writing.ts` shows it at `/job` and applies it at `/apply`.
   app.post("/retry", requireWrite(site), async (c) => {
     const scope = await readRetryScope(c, site);
-    const form = new URLSearchParams(await c.req.text());
+    const form = await readForm(c);
     // A trial retries only the first few matching jobs, so that the user can check the outcome.
     const isTrial = scope.id === undefined && form.get("trial") === "true";
-    const max = isTrial ? TRIAL_SIZE : undefined;
-    const selection = scope.id === undefined ? { ...scope, urn: scope.urn ?? "*", max } : scope;
+    const limit = isTrial ? { max: TRIAL_SIZE, countParts: true } : {};
+    const selection = scope.id === undefined
+      ? { ...scope, urn: scope.urn ?? "*", ...limit }
+      : scope;
     await site.connect();
     // The plan outlives this request, so the request can abort `signal` only until `end` runs.
     const { signal, end } = createPlanningSignal(c);
     const plan = await planRetryJobs(bq, { ...selection, queues, receive: true, signal }).finally(
       end,
     );
+    const where = scope.where ?? "";
     const tracked = site.plans.add({
       plan,
       retryOf: scope,
       queue: scope.queue ?? Object.keys(plan.targets)[0] ?? bq.internals.queue,
-      where: scope.where ?? "",
+      where,
       change: "",
       request: { query: c.req.query(), form: [] },
       picked: 0,
       isTrial,
+      listUrl: scope.queue === undefined ? undefined : listUrlOf(c, site, scope.queue),
+      trialWarning: await warnOfTrialFailures(site, c.req.query("afterTrial"), { plan, where }),
     });
     return c.redirect(site.link("job", { id: tracked.id }), 303);
   });
 
   app.get("/cancel", requireWrite(site), async (c) => {
-    const job = await requireJob(c, site);
+    const job = await beforeChange("cancel the job", requireJob(c, site));
     // The dry run throws if an unfinished part of the job is in a queue outside `queues`.
-    await cancelJob(bq, job.id, { queues, dryRun: true });
+    await beforeChange("cancel the job", cancelJob(bq, job.id, { queues, dryRun: true }));
     if (isUnfinished(job)) return c.html(cancelPage(site, job));
+    if (job.state !== "cancelled") return c.html(lateCancelPage(site, job));
     return c.redirect(site.link("jobs", { id: job.id }), 303);
   });
 
   app.post("/cancel", requireWrite(site), async (c) => {
-    const { id } = await requireJob(c, site);
-    await cancelJob(bq, id, { queues });
-    return c.redirect(site.link("jobs", { id }), 303);
+    const { id } = await beforeChange("cancel the job", requireJob(c, site));
+    const isCancelled = await duringChange("cancel the job", cancelJob(bq, id, { queues }));
+    // If the job had finished, `GET /cancel` says so.
+    return c.redirect(site.link(isCancelled ? "jobs" : "cancel", { id }), 303);
   });
 }
 
@@ -125,7 +137,7 @@ async function requireJob(c: Context, site: Site): Promise<JobDetails> {
   const { bq, options: { queues } } = site;
   const id = c.req.query("id");
   if (!id) throw new HTTPException(400, { message: "Cannot find a job: no id was given." });
-  const job = await findJob(bq, id, { queues, signal: c.req.raw.signal });
+  const job = await findJob(bq, id, { queues, allParts: true, signal: c.req.raw.signal });
   if (job !== undefined) return job;
   const message = withCompanionHint(site, `Cannot find the job '${id}': ${NO_RECORD}.`);
   throw new HTTPException(404, { message });

@@ -53,6 +53,10 @@ export interface TrackedPlan {
   readonly isTrial: boolean;
   /** True for a redrive if every dead letter that was checked belongs to a job. */
   readonly hasOnlyJobs?: boolean;
+  /** The list of dead letters or timers, with its filter, from which the user came. */
+  readonly listUrl?: string | undefined;
+  /** For the plan that follows a trial, a warning about messages that failed again in the trial. */
+  readonly trialWarning?: string | undefined;
   /** Abort this to stop the run. */
   readonly stop: AbortController;
   progress?: Progress;
@@ -83,9 +87,14 @@ export class Plans {
     return tracked;
   }
 
+  /** Returns a plan, or undefined if it is unknown or has expired. */
+  find(id: string): TrackedPlan | undefined {
+    return this.running().find((running) => running.id === id) ?? this.#cache.get(id);
+  }
+
   /** Returns a plan, or throws HTTP 410 if it is unknown or has expired. */
   get(id: string): TrackedPlan {
-    const tracked = this.running().find((running) => running.id === id) ?? this.#cache.get(id);
+    const tracked = this.find(id);
     if (tracked !== undefined) return tracked;
     throw new HTTPException(410, {
       message:

@@ -4,6 +4,10 @@
  * Access requires a random token, which is part of the URL that the command prints. The first
  * request exchanges the token for a cookie. `/metrics` has a separate bearer token.
  *
+ * A browser sends a cookie to every port of a host. To keep the token from other local servers, the
+ * pages are served under a random path, and the cookie is limited to that path. Behind a proxy, the
+ * path is that of the public URL.
+ *
  * @module
  */
 
@@ -91,14 +95,14 @@ export async function serveInspector(
   }
   const token = randomBytes(32).toString("base64url");
   const proxyUrl = publicUrl === undefined ? undefined : parsePublicUrl(publicUrl);
-  const authorize = createAuthorizer(token, proxyUrl);
+  const basePath = proxyUrl?.pathname ?? `/${randomBytes(16).toString("hex")}/`;
+  const authorize = createAuthorizer(token, basePath, proxyUrl);
   const { hosts: configuredHosts = [] } = checkedOptions({ ...rest, authorize });
   // Also allow the server's and the proxy's host names. IP addresses are always allowed, so they
   // are filtered out. Without a proxy, the IP address "::" stands in and is filtered out too.
   const impliedHosts = [host, proxyUrl?.hostname ?? "::"].filter((name) =>
     isIP(name.replace(/[[\]]/g, "")) === 0
   );
-  const basePath = proxyUrl?.pathname ?? "/";
   const site = new Site(
     bq,
     checkedOptions({ ...rest, hosts: [...configuredHosts, ...impliedHosts], basePath, authorize }),
@@ -148,11 +152,9 @@ function parsePublicUrl(publicUrl: string): URL {
   return new URL(url.href.replace(/\/?$/, "/"));
 }
 
-/** Returns a request's URL as the browser sees it. The proxy may have stripped the base path. */
-function toPublicUrl(proxyUrl: URL, { pathname, search }: URL): string {
-  const hasBasePath = `${pathname}/`.startsWith(proxyUrl.pathname);
-  return proxyUrl.origin + (hasBasePath ? pathname : proxyUrl.pathname + pathname.slice(1)) +
-    search;
+/** Adds the base path, which the printed URL lacks and a proxy may have stripped. */
+function withBasePath(basePath: string, pathname: string): string {
+  return `${pathname}/`.startsWith(basePath) ? pathname : basePath + pathname.slice(1);
 }
 
 /** Compares in constant time. Hashing first gives `timingSafeEqual` inputs of equal length. */
@@ -193,6 +195,7 @@ function createMetricsHandler(
  */
 function createAuthorizer(
   token: string,
+  basePath: string,
   proxyUrl: URL | undefined,
 ): (request: Request) => boolean | Response {
   const isToken = (text: string | null | undefined): boolean => matchesSecret(text ?? "", token);
@@ -218,11 +221,11 @@ function createAuthorizer(
     const cookie = serialize(cookieName, token, {
       httpOnly: true,
       sameSite: "Lax",
-      path: proxyUrl?.pathname.replace(/(.)\/$/, "$1") ?? "/",
+      path: basePath.replace(/(.)\/$/, "$1"),
       secure: proxyUrl?.protocol === "https:",
     });
     const headers = {
-      location: proxyUrl ? toPublicUrl(proxyUrl, url) : url.href,
+      location: (proxyUrl ?? url).origin + withBasePath(basePath, url.pathname) + url.search,
       "set-cookie": cookie,
     };
     return withSecurityHeaders(new Response(null, { status: 303, headers }));

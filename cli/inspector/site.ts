@@ -69,7 +69,9 @@ export class Site {
   readonly cachedPages: ExpiringCache<
     { readonly of: string; readonly atMs: number; readonly content: string }
   >;
-  /** The messages on those pages, up to 32 MiB, so that opening one needs no receive either. */
+  /** The schedules that this inspector has recently removed, by name. */
+  readonly removedSchedules: ExpiringCache<Schedule>;
+  /** The messages on the cached pages, up to 32 MiB, so that opening one needs no receive either. */
   readonly #cachedMessages: ExpiringCache<FoundMessage>;
   /**
    * The queues seen in the companion, for a broker that cannot list its queues. None is ever
@@ -91,6 +93,7 @@ export class Site {
     this.plans = new Plans(clock);
     // The numbers limit each cache's entries and, for messages, the total size of their bodies.
     this.cachedPages = new ExpiringCache(clock, 20);
+    this.removedSchedules = new ExpiringCache(clock, 20);
     this.#cachedMessages = new ExpiringCache(clock, 1_000, 32 * 2 ** 20);
     this.#depthHistory = new ExpiringCache(clock, 2_000);
   }

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { findMessages, type FindResult, type FoundMessage } from "@bq/core/operations";
+import { findMessages, type FindResult, type FoundMessage, type Plan } from "@bq/core/operations";
 import type { TrackedPlan } from "./plans.ts";
 import type { Site } from "./site.ts";
 import { tryWithin } from "./tracing.ts";
@@ -22,6 +22,8 @@ export interface Fate {
   readonly state: "notSent" | "waiting" | "running" | "dead" | "gone" | "unknown";
   /** The new error, if the message was dead-lettered again. */
   readonly error?: string;
+  /** The queue that holds the message, if it was dead-lettered again. */
+  readonly deadLetterQueue?: string;
 }
 
 /** Searches a finished trial's source and target queues for its messages, without receiving. */
@@ -65,5 +67,30 @@ function observedFate(original: FoundMessage, { messages, running }: FindResult)
   if (liveCopy) return { state: liveCopy.state === "inFlight" ? "running" : "waiting" };
   // A dead letter with the same id that failed before the original is not from this trial.
   const deadCopy = copies.find((copy) => failedAtMs(copy) >= failedAtMs(original));
-  return deadCopy ? { state: "dead", error: deadCopy.deadLetter!.error } : {};
+  if (deadCopy === undefined) return {};
+  return { state: "dead", error: deadCopy.deadLetter!.error, deadLetterQueue: deadCopy.queue };
+}
+
+/**
+ * Warns that the plan for the rest also selects the messages that failed again in the trial.
+ * Returns undefined if the plan follows no trial, or if none of those messages has come back.
+ */
+export async function warnOfTrialFailures(
+  site: Site,
+  trialId: string | undefined,
+  { plan, where }: { readonly plan: Plan; readonly where: string },
+): Promise<string | undefined> {
+  if (trialId === undefined || plan.timers || plan.count === 0) return undefined;
+  const trial = site.plans.find(trialId);
+  const fates = trial && await fatesOf(site, trial);
+  // A retry's plan can read several dead-letter queues.
+  const sources = plan.queue.split(", ");
+  const count = fates?.filter(({ deadLetterQueue = "" }) => sources.includes(deadLetterQueue))
+    .length;
+  const inclusion = where === ""
+    ? "This plan includes such messages."
+    : "This plan includes such messages if they still match its filter.";
+  if (count) return `${count} of the trial's messages failed again. ${inclusion}`;
+  const isKnown = fates?.every(({ state }) => state !== "unknown");
+  return isKnown ? undefined : `Some of the trial's messages may have failed again. ${inclusion}`;
 }

@@ -9,6 +9,8 @@ import { hasCompanion, planPause, planResume, workers } from "@bq/core/operation
 import type { Context, Hono } from "hono";
 import { html } from "hono/html";
 import { HTTPException } from "hono/http-exception";
+import { readForm } from "./form.ts";
+import { beforeChange, duringChange } from "./outage.ts";
 import { isOutage, type Site } from "./site.ts";
 import { SPANS } from "./views/minute_chart.ts";
 import { paged } from "./views/pager.ts";
@@ -47,17 +49,25 @@ export function addWorkerRoutes(app: Hono, site: Site): void {
 
   // The GET shows a plan (a preview) for confirmation. The POST plans again and applies the change.
   for (const [action, createPlan] of [["pause", planPause], ["resume", planResume]] as const) {
+    const describe = (queue: string | null): string =>
+      `${action} ${queue === null ? "all queues" : `'${queue}'`}`;
+
     app.get(`/${action}`, requireWrite(site), async (c) => {
-      return c.html(pausePage(site, await createPlan(site.bq, readTargetQueue(c, site))));
+      const queue = readTargetQueue(c, site);
+      const plan = await beforeChange(describe(queue), createPlan(site.bq, queue));
+      return c.html(pausePage(site, plan));
     });
 
     app.post(`/${action}`, requireWrite(site), async (c) => {
       const queue = readTargetQueue(c, site);
-      const reason = new URLSearchParams(await c.req.text()).get("reason")?.trim();
+      const reason = (await readForm(c)).get("reason")?.trim();
       const pauseDetails = { by: "A user of the inspector", reason: reason || undefined };
-      const plan = await createPlan(site.bq, queue, action === "pause" ? pauseDetails : {});
+      const plan = await beforeChange(
+        describe(queue),
+        createPlan(site.bq, queue, action === "pause" ? pauseDetails : {}),
+      );
       // Do not wait for the workers to confirm: the workers page shows each one's state live.
-      await plan.apply({ waitMs: 0 });
+      await duringChange(describe(queue), plan.apply({ waitMs: 0 }));
       return c.redirect(site.link("workers"), 303);
     });
   }

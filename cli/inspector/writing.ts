@@ -29,13 +29,17 @@ import type { Context, Hono, MiddlewareHandler } from "hono";
 import { HTTPException } from "hono/http-exception";
 import { withExactNumbers } from "../text/exact_numbers.ts";
 import { planMaskedEdit } from "./edit_plan.ts";
+import { readForm } from "./form.ts";
 import { selectsOnlyJobs } from "./job_selection.ts";
+import { beforeChange, duringChange } from "./outage.ts";
+import { listUrlOf } from "./plan_origin.ts";
 import { readOperation, readScope, readSelection } from "./plan_request.ts";
 import { findWithoutReceiving } from "./reading.ts";
 import type { Site } from "./site.ts";
-import { fatesOf } from "./trial.ts";
+import { fatesOf, warnOfTrialFailures } from "./trial.ts";
 import { editableText, editPage } from "./views/edit.ts";
 import type { Html } from "./views/format.ts";
+import { scheduleRemovedPage } from "./views/outcome.ts";
 import { planPage } from "./views/plan.ts";
 import { removalPage } from "./views/schedules.ts";
 
@@ -82,7 +86,7 @@ export function addPlanRoutes(app: Hono, site: Site): void {
   app.post("/plan", requireWriteOption, async (c) => {
     const selection = readSelection(c, site);
     const { queue, ref } = selection;
-    const form = new URLSearchParams(await c.req.text());
+    const form = await readForm(c);
     const { refs, where, isTrial, max } = readScope(c, site, form, selection);
     const requestedTarget = form.get("to")?.trim();
     const toQueue = requestedTarget ? site.requireAllowedQueue(requestedTarget) : undefined;
@@ -152,6 +156,11 @@ export function addPlanRoutes(app: Hono, site: Site): void {
       picked: ref === "" ? refs.length : 0,
       isTrial,
       hasOnlyJobs,
+      listUrl: listUrlOf(c, site, queue),
+      // A message that fails again gets a new ref, so a selection by refs cannot include it.
+      trialWarning: refs.length > 0
+        ? undefined
+        : await warnOfTrialFailures(site, c.req.query("afterTrial"), { plan, where }),
     });
     return c.redirect(site.link("job", { id }), 303);
   });
@@ -166,7 +175,7 @@ export function addPlanRoutes(app: Hono, site: Site): void {
 
   app.post("/apply", requireWriteOption, async (c) => {
     const trackedPlan = site.plans.get(c.req.query("id") ?? "");
-    const rateText = new URLSearchParams(await c.req.text()).get("rate")?.trim();
+    const rateText = (await readForm(c)).get("rate")?.trim();
     const rate = rateText ? Number(rateText) : undefined;
     if (rate !== undefined && !(rate > 0 && Number.isFinite(rate))) {
       throw new HTTPException(400, {
@@ -180,12 +189,24 @@ export function addPlanRoutes(app: Hono, site: Site): void {
   });
 
   app.get("/unschedule", requireWriteOption, async (c) => {
-    return c.html(removalPage(site, await requireSchedule(c, site), locationOf(site.bq)));
+    const removed = site.removedSchedules.get(c.req.query("schedule") ?? "");
+    if (removed && c.req.query("removed") === "true") {
+      return c.html(scheduleRemovedPage(site, removed));
+    }
+    const schedule = await beforeChange("remove the schedule", requireSchedule(c, site));
+    return c.html(removalPage(site, schedule, locationOf(site.bq)));
   });
 
   app.post("/unschedule", requireWriteOption, async (c) => {
-    await site.bq.unschedule((await requireSchedule(c, site)).name);
-    return c.redirect(site.link(""), 303);
+    const name = c.req.query("schedule") ?? "";
+    // A double click sends two requests, and the browser shows the answer to the second. So accept
+    // a schedule that has just been removed, and record the removal before it can be observed.
+    const schedule = await beforeChange("remove the schedule", findSchedule(site, name));
+    if (schedule !== undefined) {
+      site.removedSchedules.set(name, schedule);
+      await duringChange("remove the schedule", site.bq.unschedule(name));
+    } else if (site.removedSchedules.get(name) === undefined) throwUnknownSchedule(name);
+    return c.redirect(site.link("unschedule", { schedule: name, removed: true }), 303);
   });
 
   app.post("/stop", requireWriteOption, (c) => {
@@ -196,11 +217,18 @@ export function addPlanRoutes(app: Hono, site: Site): void {
   });
 }
 
-/** Loads the schedule that the request names. Only this inspector's queues are considered. */
+/** Loads a schedule. Only this inspector's queues are considered. */
+async function findSchedule(site: Site, name: string): Promise<Schedule | undefined> {
+  return (await site.schedules()).find((candidate) => candidate.name === name);
+}
+
+/** Loads the schedule that the request names. */
 async function requireSchedule(c: Context, site: Site): Promise<Schedule> {
   const name = c.req.query("schedule") ?? "";
-  const schedule = (await site.schedules()).find((candidate) => candidate.name === name);
-  if (schedule) return schedule;
+  return await findSchedule(site, name) ?? throwUnknownSchedule(name);
+}
+
+function throwUnknownSchedule(name: string): never {
   throw new HTTPException(404, { message: `Cannot find the schedule '${name}'.` });
 }
 

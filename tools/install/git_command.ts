@@ -67,7 +67,7 @@ async function expectPage(
   const login = await fetch(loginUrl, { redirect: "manual" });
   await login.body?.cancel();
   const cookie = login.headers.get("set-cookie")?.split(";")[0] ?? "";
-  const response = await fetch(loginUrl.origin, { headers: { cookie } });
+  const response = await fetch(login.headers.get("location") ?? loginUrl, { headers: { cookie } });
   const page = await response.text();
   if (response.ok && page.includes(text)) console.log(`ok  ${project.name}: babelqueue ${args[0]}`);
   else project.addProblem(`${args[0]}: status ${response.status}, expected '${text}'\n${page}`);

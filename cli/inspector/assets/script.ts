@@ -11,6 +11,7 @@
  * - `data-from`: the URL to poll, by default the page's own.
  * - `data-whole`: if set, a response with a different `data-every` reloads the whole page. This is
  *   how a page moves on when an operation finishes or the broker comes back.
+ * - `data-inspector`: marks the inspector's own pages, as opposed to an application's login page.
  *
  * @module
  */
@@ -19,6 +20,7 @@
 export const SCRIPT: string = `"use strict";
 const root = document.documentElement;
 const byId = (id) => document.getElementById(id);
+const NOT_RESPONDING = "The inspector is not responding. Retrying…";
 root.classList.add("scripted");
 
 // Storage may be forbidden; the theme then lasts for one page.
@@ -40,14 +42,20 @@ function setOutage(text) {
   root.classList.toggle("stale", text !== "");
 }
 
-/** Replaces the live parts, and leaves the focus on its link. */
+/** Identifies a link or a button across updates. */
+function keyOf(control) {
+  return control.id || control.href || control.form?.getAttribute("action") + control.textContent;
+}
+
+/** Replaces the live parts, and leaves the focus on its link or button. */
 function update(page) {
   for (const part of document.querySelectorAll("[data-live]")) {
     const fresh = page.getElementById(part.id);
     if (fresh === null || fresh.isEqualNode(part)) continue;
-    const focused = part.contains(document.activeElement) ? document.activeElement.href : null;
+    const focused = part.contains(document.activeElement) ? keyOf(document.activeElement) : null;
     part.replaceChildren(...fresh.childNodes);
-    [...part.querySelectorAll("a")].find((a) => a.href === focused)?.focus({ preventScroll: true });
+    const controls = [...part.querySelectorAll("a, button")];
+    controls.find((control) => keyOf(control) === focused)?.focus({ preventScroll: true });
   }
 }
 
@@ -64,18 +72,34 @@ function isHeld() {
   return document.hidden || paused || pressed || byId("loading").textContent !== "";
 }
 
+function reload() {
+  delete document.body.dataset.every;
+  location.reload();
+}
+
+/** Handles an answer that came from the application's login or from a proxy. */
+function reportForeignAnswer(response) {
+  // An error page's own address may redirect once the outage is over.
+  if (response.type === "opaqueredirect" && document.body.dataset.whole && byId("cause")) {
+    return reload();
+  }
+  if (response.status >= 500) return setOutage(NOT_RESPONDING);
+  setOutage("This page is out of date. You may have been signed out. Reload the page.");
+}
+
 async function refresh() {
   const { from, whole, every } = document.body.dataset;
-  const response = await fetch(from || location.href, { signal: AbortSignal.timeout(20000) });
+  const response = await fetch(from || location.href, {
+    redirect: "manual",
+    signal: AbortSignal.timeout(20000),
+  });
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   if (isHeld()) return;
+  if (!page.body?.dataset.inspector) return reportForeignAnswer(response);
   if (response.ok && isSelecting()) return setOutage("Updates are paused while text is selected.");
   // A run has ended, or the broker is back.
-  if (whole && page.body.dataset.every !== every) {
-    delete document.body.dataset.every;
-    return location.reload();
-  }
-  if (response.ok && page.getElementById("main")) update(page);
+  if (whole && page.body.dataset.every !== every) return reload();
+  if (response.ok) update(page);
   else if (!whole) {
     const cause = page.getElementById("cause")?.textContent ?? "Reload the page.";
     return setOutage("These numbers are out of date. " + cause);
@@ -93,7 +117,7 @@ async function keepCurrent() {
   while (document.body.dataset.every) {
     await new Promise((resolve) => setTimeout(resolve, Number(document.body.dataset.every)));
     if (isHeld()) continue;
-    await refresh().catch(() => setOutage("The inspector is not responding. Retrying…"));
+    await refresh().catch(() => setOutage(NOT_RESPONDING));
   }
 }
 
@@ -101,9 +125,11 @@ addEventListener("click", (event) => {
   if (event.target.closest("#theme")) switchTheme();
   const live = event.target.closest("#live");
   live?.setAttribute("aria-pressed", live.getAttribute("aria-pressed") !== "true");
-  const link = event.target.closest("a:not([download], .skip)");
+  const link = event.target.closest("a:not(.skip)");
+  // A download does not leave the page, so nothing would end the loading bar.
+  const isDownload = ["export", "bytes"].includes(link?.pathname.split("/").pop());
   const elsewhere = event.ctrlKey || event.metaKey || event.shiftKey || event.altKey;
-  if (link && !elsewhere) setLoading(true);
+  if (link && !isDownload && !elsewhere) setLoading(true);
 });
 
 addEventListener("keydown", (event) => {

@@ -9,11 +9,12 @@
  * @module
  */
 
-import { hasCompanion, type JobDetails } from "@bq/core/operations";
+import type { JobDetails } from "@bq/core/operations";
 import { html } from "hono/html";
+import { HAS_FIELDS } from "../form.ts";
 import { isRetryAdvice } from "../job_selection.ts";
 import type { RetryScope, TrackedPlan } from "../plans.ts";
-import type { Site } from "../site.ts";
+import type { Query, Site } from "../site.ts";
 import { displayText, type Html } from "./format.ts";
 import { browseConsentPrompt, layout } from "./layout.ts";
 
@@ -56,8 +57,7 @@ export interface RetryOffer {
 
 /**
  * Offers a retry on the page that previews a redrive. Returns undefined for any other plan, if the
- * user has chosen a target (which a retry would ignore), or if there is no companion (the database
- * of job records).
+ * user has chosen a target (which a retry would ignore), or if none of the dead letters is a job.
  */
 export function retryOffer(site: Site, trackedPlan: TrackedPlan): RetryOffer | undefined {
   const { plan, queue, where, retryOf, request, isTrial, hasOnlyJobs } = trackedPlan;
@@ -66,8 +66,9 @@ export function retryOffer(site: Site, trackedPlan: TrackedPlan): RetryOffer | u
   const hasTarget = request.form.some(([name, value]) =>
     ["to", "everyGroup"].includes(name) && value !== ""
   );
-  if (!isRedrive || hasTarget || !hasCompanion(site.bq)) return undefined;
-  const href = retryUrl(site, { queue, where });
+  // `planRedrive` adds a note that advises a retry if it finds at least one job.
+  if (!isRedrive || hasTarget || !plan.notes.some(isRetryAdvice)) return undefined;
+  const href = retryUrl(site, { queue, where }, isTrial ? HAS_FIELDS : {});
   const buttonClass = hasOnlyJobs ? "button primary" : "button";
   const button = html`
     <button class="${buttonClass}" name="trial" value="${`${isTrial}`}">Retry as jobs</button>
@@ -92,10 +93,7 @@ function retryAdvice({ plan, hasOnlyJobs }: TrackedPlan): string {
       ? "This dead letter is a job, so retry it instead of redriving it"
       : "These dead letters are jobs, so retry them instead of redriving them";
   }
-  // `planRedrive` adds a note that advises a retry if it finds at least one job.
-  return plan.notes.some(isRetryAdvice)
-    ? "Some of these dead letters are jobs. Retry those jobs instead of redriving them"
-    : "If these dead letters are jobs, retry them instead of redriving them";
+  return "Some of these dead letters are jobs. Retry those jobs instead of redriving them";
 }
 
 /** Returns the name and URL of a retry's parent page: the job, or the list of failed jobs. */
@@ -104,8 +102,8 @@ export function retryOrigin(site: Site, { id, urn }: RetryScope): { name: string
   return { name: "Failed jobs", href: site.link("jobs", { state: "failed", urn }) };
 }
 
-function retryUrl(site: Site, { id, ...selection }: RetryScope): string {
-  return site.link("retry", id === undefined ? { all: true, ...selection } : { id });
+function retryUrl(site: Site, { id, ...selection }: RetryScope, extra: Query = {}): string {
+  return site.link("retry", id === undefined ? { all: true, ...selection, ...extra } : { id });
 }
 
 function renderRetryButton(site: Site, scope: RetryScope, label: string): Html | undefined {

@@ -85,7 +85,8 @@ export function layout(site: Site, { title, parents, live }: PageOptions, conten
         <script src="${assetUrl(ASSETS.script)}"></script>
         ${live?.whole && noScriptRefresh}
       </head>
-      <body data-every="${live?.everyMs}" data-from="${live?.from}" data-whole="${reloadFlag}">
+      <body data-inspector="true" data-every="${live?.everyMs}" data-from="${live?.from}"
+        data-whole="${reloadFlag}">
         <a class="skip" href="#main">Skip to the content</a>
         ${topBar(site)}
         <main id="main" tabindex="-1">

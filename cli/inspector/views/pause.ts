@@ -6,6 +6,7 @@
 
 import type { PausePlan } from "@bq/core/operations";
 import { html } from "hono/html";
+import { HAS_FIELDS } from "../form.ts";
 import type { Query, Site } from "../site.ts";
 import { countWithNoun, displayText, type Html } from "./format.ts";
 import { formatLocation, layout, warningList } from "./layout.ts";
@@ -36,12 +37,13 @@ export function pausePage(site: Site, plan: PausePlan): Html {
   const workerItems = workers.map((worker) =>
     html`<li>${displayText(worker.name)} on ${displayText(worker.queue)}</li>`
   );
+  const formUrl = site.link(action, { ...targetQuery(queue), ...action === "pause" && HAS_FIELDS });
   const content = html`
     <div class="heading">
       <h1>${title}</h1>
     </div>
     ${warningList(site, warnings)}
-    <form class="card editor" method="post" action="${site.link(action, targetQuery(queue))}">
+    <form class="card editor" method="post" action="${formUrl}">
       <p>${effect} The change will reach ${countWithNoun(
         workers.length,
         "worker",

@@ -18,9 +18,10 @@ import { html } from "hono/html";
 import { JOB_STATES } from "../../text/job_words.ts";
 import { whySkipped } from "../../text/skip_words.ts";
 import { targetStatus } from "../../text/words.ts";
+import { HAS_FIELDS } from "../form.ts";
 import { isRetryAdvice } from "../job_selection.ts";
 import { actionOf, type RetryScope, type TrackedPlan, TRIAL_SIZE } from "../plans.ts";
-import type { Site } from "../site.ts";
+import type { Query, Site } from "../site.ts";
 import type { Fate } from "../trial.ts";
 import { storedFailure } from "./failure.ts";
 import { countWithNoun, displayText, errorText, formatCount, type Html } from "./format.ts";
@@ -56,6 +57,11 @@ function messageNoun({ timers }: Plan): string {
   return timers ? "timer" : "dead letter";
 }
 
+/** Names what the plan counts. */
+function plannedNoun({ plan, retryOf }: TrackedPlan): string {
+  return retryOf === undefined ? messageNoun(plan) : "job";
+}
+
 function backLinkLabel({ plan, retryOf }: TrackedPlan): string {
   if (retryOf === undefined) return `Back to the ${messageNoun(plan)}s`;
   return retryOf.id === undefined ? "Back to the failed jobs" : "Back to the job";
@@ -63,14 +69,10 @@ function backLinkLabel({ plan, retryOf }: TrackedPlan): string {
 
 /** Renders the plan's current step. `fates` is empty except after a trial. */
 export function planPage(site: Site, tracked: TrackedPlan, fates: readonly Fate[]): Html {
-  const { plan, progress, report, queue, retryOf } = tracked;
+  const { plan, progress, report, listUrl, retryOf } = tracked;
   const parentPage = retryOf && retryOrigin(site, retryOf);
-  const backUrl = parentPage !== undefined
-    ? parentPage.href
-    : plan.timers
-    ? site.link("messages", { queue, timers: true })
-    : site.link("causes", { queue });
-  const noun = retryOf === undefined ? messageNoun(plan) : "job";
+  const backUrl = parentPage?.href ?? listUrl!;
+  const noun = plannedNoun(tracked);
   const title = `${ACTION_WORDS[actionOf(tracked)].verb} ${countWithNoun(plan.count, noun)}`;
   const stepIndex = report ? 2 : progress ? 1 : 0;
   const steps = ["Plan", "Progress", "Report"].map((name, index) =>
@@ -108,19 +110,19 @@ function countList(counts: Readonly<Record<string, number>>): Html | undefined {
 
 /**
  * Renders a form that creates a new plan by resubmitting this plan's request, plus the fields in
- * `controls`. `omittedField` names an original field that the controls replace.
+ * `controls`. `omittedField` names an original field that the controls replace, and `query`
+ * overrides parameters of the URL.
  */
 function replanForm(
   site: Site,
   { request, retryOf }: TrackedPlan,
   controls: Html,
-  omittedField = "",
+  { omittedField, query }: { readonly omittedField?: string; readonly query?: Query } = {},
 ): Html {
   const fields = request.form.filter(([name]) => name !== omittedField)
     .map(([name, value]) => html`<input type="hidden" name="${name}" value="${value}">`);
-  return html`<form class="actions" method="post" action="${
-    site.link(retryOf ? "retry" : "plan", request.query)
-  }">${fields}${controls}</form>`;
+  const url = site.link(retryOf ? "retry" : "plan", { ...request.query, ...HAS_FIELDS, ...query });
+  return html`<form class="actions" method="post" action="${url}">${fields}${controls}</form>`;
 }
 
 /**
@@ -149,7 +151,7 @@ function variantForms(site: Site, tracked: TrackedPlan): Html | undefined {
   return html`
     <div class="foot actions">
       ${plan.count > TRIAL_SIZE && replanForm(site, tracked, trialButton)}
-      ${!plan.timers && replanForm(site, tracked, targetControls, "to")}
+      ${!plan.timers && replanForm(site, tracked, targetControls, { omittedField: "to" })}
       ${!plan.timers && Object.keys(plan.groups).length > 0 &&
         replanForm(site, tracked, everyGroupControls)}
     </div>
@@ -203,13 +205,13 @@ function workQueueOf(
 }
 
 function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: string): Html {
-  const { id, plan, queue, where, change, picked: tickedRowCount, retryOf } = tracked;
+  const { id, plan, queue, where, change, picked: tickedRowCount, retryOf, trialWarning } = tracked;
   // A plan that runs a schedule looks like any other timer plan, so read the name from the request.
   const scheduleName = plan.timers && tracked.request.query["schedule"];
   const filter = where === ""
     ? `none (all ${messageNoun(plan)}s)`
     : html`<code>${displayText(where, 1_000)}</code>`;
-  const warnings = warningList(site, plan.warnings);
+  const warnings = warningList(site, [...plan.warnings, ...trialWarning ? [trialWarning] : []]);
   const place = { queue, dead: !plan.timers, timers: plan.timers ?? false };
   const summary = factList([
     ["On", formatLocation(site, plan.location)],
@@ -247,7 +249,7 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
   // The export is a download link that cannot ask for consent, so it is offered only if browsing
   // has no side effects.
   const exportLink = site.receiveWarningFor(place) === undefined &&
-    html`<a href="${exportUrl}" download>Export them first</a>`;
+    html`<a href="${exportUrl}">Export them first</a>`;
   const dropWarning = html`
     <p class="notice bad"><span>Dropped messages cannot be restored.</span>${exportLink}</p>
   `;
@@ -260,7 +262,10 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
   // A retry offer replaces the plan's own advice to retry, which is written for the command line.
   const notes = offer ? plan.notes.filter((note) => !isRetryAdvice(note)) : plan.notes;
   const applyButtonClass = isDrop ? "danger" : offer?.mainButton ? "" : "primary";
-  const cancelLink = html`<a class="button" href="${backUrl}">Cancel</a>`;
+  const cancelLink = html`<a class="button" href="${tracked.listUrl ?? backUrl}">Cancel</a>`;
+  const hasRateField = plan.count > 1;
+  // The button always submits the rate field, whereas a bare POST to the form's URL sets no rate.
+  const submitUrl = site.link("apply", { id, ...hasRateField && HAS_FIELDS });
   return html`
     ${isDrop && dropWarning}
     ${offer?.notice}
@@ -271,9 +276,9 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
       ${summary}
       ${offer?.mainButton && html`<div class="foot actions">${offer.mainButton}${cancelLink}</div>`}
       <form class="foot actions" method="post" action="${site.link("apply", { id })}">
-        <button class="button ${applyButtonClass}">${title}</button>
+        <button class="button ${applyButtonClass}" formaction="${submitUrl}">${title}</button>
         ${!offer?.mainButton && cancelLink}
-        ${plan.count > 1 && rateField}
+        ${hasRateField && rateField}
       </form>
       ${variantForms(site, tracked)}
     </section>
@@ -313,14 +318,17 @@ function progressStep(site: Site, tracked: TrackedPlan, { done, total, failed }:
 function reportStep(
   site: Site,
   tracked: TrackedPlan,
-  { done, total, failed, stopped, error }: Report,
+  { done, total, failed, stopped, error, missing = 0 }: Report,
   backUrl: string,
 ): Html {
-  const { plan, isTrial } = tracked;
+  const { id, plan, isTrial, request, retryOf, listUrl } = tracked;
+  const { past } = ACTION_WORDS[actionOf(tracked)];
+  // The plan's other messages were not found again, so a new plan would not find them either.
+  const noneRemain = missing > 0 && done + missing === total;
   const isFullyApplied = done === total && failed === 0 && error === undefined;
   const skippedTotal = Object.values(plan.skipped).reduce((sum, skipped) => sum + skipped, 0);
   // Skipped messages count as unfinished work, except those for which a retry had nothing to do.
-  const leavesWork = tracked.retryOf === undefined
+  const leavesWork = retryOf === undefined
     ? skippedTotal > 0
     : Object.keys(plan.skipped).some((reason) => !NOTHING_TO_RETRY_REASONS.includes(reason));
   const title = isFullyApplied && !leavesWork
@@ -329,19 +337,33 @@ function reportStep(
     ? "Stopped by an error"
     : stopped
     ? "Stopped"
+    : noneRemain && done === 0
+    ? "Nothing left to do"
     : "Partly done";
   const text = [
-    `${formatCount(done)} of ${formatCount(total)} ${ACTION_WORDS[actionOf(tracked)].past}.`,
+    `${formatCount(done)} of ${formatCount(total)} ${past}.`,
     failed > 0 ? `${formatCount(failed)} failed.` : "",
     skippedTotal > 0 ? `The plan skipped ${formatCount(skippedTotal)} more.` : "",
     error ? errorText(error, 1_000) : "",
-    isFullyApplied ? "" : "Create a new plan for the remaining messages.",
+    noneRemain ? missingText(tracked, missing) : "",
+    isFullyApplied || noneRemain ? "" : "Create a new plan for the remaining messages.",
   ].join(" ");
   const link = html`<a class="button primary" href="${backUrl}">${backLinkLabel(tracked)}</a>`;
+  const listLink = retryOf && listUrl &&
+    html`<a class="button" href="${listUrl}">Back to the dead letters</a>`;
   const planTheRestForm = isTrial &&
-    replanForm(site, tracked, html`<button class="button">Plan the rest</button>`);
+    replanForm(site, tracked, html`<button class="button">Plan the rest</button>`, {
+      query: { afterTrial: id, fields: request.form.length > 0 },
+    });
   const iconName = isFullyApplied && !leavesWork ? "check" : stopped && !error ? "stop" : "alert";
-  return emptyState(iconName, title, text, html`${link}${planTheRestForm}`);
+  return emptyState(iconName, title, text, html`${link}${listLink}${planTheRestForm}`);
+}
+
+/** Explains why `count` of the planned messages were not found when the plan ran. */
+function missingText(tracked: TrackedPlan, count: number): string {
+  const noun = plannedNoun(tracked);
+  return `None of the planned ${noun}s remain: a worker or another operator has already taken ` +
+    `${countWithNoun(count, noun)}, or is holding ${count === 1 ? "it" : "them"}.`;
 }
 
 /** Renders what has happened to each message of a trial. */

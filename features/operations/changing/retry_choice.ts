@@ -109,16 +109,20 @@ export class RetryChoice {
 
   /**
    * Keeps the first `max` jobs. A parent and its parts count as one job, because the parent would
-   * fail again without them.
+   * fail again without them. With `countParts`, each counts separately, and parents come last, so
+   * that a parent is kept only if all of its parts are.
    */
-  limitTo(max: number): void {
+  limitTo(max: number, countParts: boolean): void {
     const takenIds = new Set([...this.taken.keys()].map(({ id }) => id));
     const rootIdOf = (id: string): string => {
+      if (countParts && takenIds.has(id)) return id;
       const parentId = this.recordsById.get(id)?.parentId;
       return parentId !== undefined && takenIds.has(parentId) ? parentId : id;
     };
-    const rootIds = new Set([...takenIds].map(rootIdOf));
-    const excessRootIds = new Set([...rootIds].slice(max));
+    const rootIds = [...new Set([...takenIds].map(rootIdOf))];
+    const isParent = (id: string): boolean => this.recordsById.get(id)?.group !== undefined;
+    if (countParts) rootIds.sort((a, b) => Number(isParent(a)) - Number(isParent(b)));
+    const excessRootIds = new Set(rootIds.slice(max));
     for (const letter of [...this.taken.keys(), ...this.skipped.keys()]) {
       if (!excessRootIds.has(rootIdOf(letter.id))) continue;
       this.taken.delete(letter);

@@ -13,6 +13,7 @@
 import { BabelQueueError } from "../../../core/errors.ts";
 import {
   checkOptions,
+  flag,
   plainName,
   refuseOption,
   text,
@@ -43,6 +44,7 @@ type Options = Parameters<typeof planRetryJobs>[1];
 const OPTION_CHECKS = {
   ...LOOK_CHECKS,
   max: checkMaxOption,
+  countParts: flag,
   id: text,
   urn: text,
   queue: plainName,
@@ -61,7 +63,8 @@ const OPTION_CHECKS = {
  * @returns The plan. It counts dead letters, and its action is `redrive`.
  * @throws {BabelQueueError} `unsupported` without a companion, or if browsing would receive
  *   messages and `receive` is not set; `invalid_option` if `queue` or a failed part of `id` is
- *   outside `queues`, or if `id` is combined with `where` or `max`.
+ *   outside `queues`, if `id` is combined with `where` or `max`, or if `countParts` is set
+ *   without `max`.
  *
  * @example Retry one job
  * ```ts
@@ -92,12 +95,18 @@ export async function planRetryJobs(
     readonly queue?: string | undefined;
     /** Maximum number of jobs, not counting skipped ones. A parent and its parts count as one. */
     readonly max?: number | undefined;
+    /**
+     * Makes `max` count a parent and each of its parts separately. Parents are taken last, so the
+     * plan may retry some parts and leave their parent failed. Off by default.
+     */
+    readonly countParts?: boolean | undefined;
     /** Restricts the plan to reading and changing these queues. By default, all are allowed. */
     readonly queues?: readonly string[] | undefined;
   },
 ): Promise<QueuePlan> {
   const checkedOptions = checkOptions(options ?? {}, OPTION_CHECKS);
-  const { id, urn, queue, queues, where, max, ...browseOptions } = checkedOptions;
+  const { id, urn, queue, queues, where, max, countParts = false, ...browseOptions } =
+    checkedOptions;
   const filter = compileSelection(bq, where);
   checkSelection(checkedOptions, filter);
   const records = new Records(await linkOf(bq));
@@ -129,9 +138,14 @@ export async function planRetryJobs(
   );
   // A parent that has not failed has no dead letter, but its parts may have some.
   if (namedJob?.group && namedJob.state !== "failed") await choice.addPartsOf(id!);
-  if (max !== undefined) choice.limitTo(max);
+  if (max !== undefined) choice.limitTo(max, countParts);
 
   const retries = [...choice.taken.values()];
+  const sampleLetters = retries.slice(0, SAMPLE_SIZE).map(({ letter }) => letter);
+  // The filter may match only a parent, so the first read may not have kept its parts' messages.
+  const sample = countParts
+    ? await letters.fullMessagesOf(sampleLetters)
+    : retries.flatMap(({ letter }) => letter.fullMessage ?? []).slice(0, SAMPLE_SIZE);
   const [firstSource = bq.internals.deadLetterQueueOf(bq.internals.queue)] = letters.sources;
   const source = retries[0]?.letter.source ?? firstSource;
   const review = new Review(bq, { source, signal: browseOptions.signal });
@@ -157,7 +171,7 @@ export async function planRetryJobs(
     examined: letters.all.length,
     skipped: Object.fromEntries(skipped),
     targets: Object.fromEntries(countByTarget),
-    sample: retries.flatMap(({ letter }) => letter.fullMessage ?? []).slice(0, SAMPLE_SIZE),
+    sample,
     ...findings,
     warnings: [
       ...queue !== undefined && retries.length === 0 && isDeadLetterQueue(bq, queue)
@@ -181,7 +195,12 @@ export async function planRetryJobs(
   };
 }
 
-function checkSelection({ id, urn, queue, queues, where, max }: Options, filter: Selection): void {
+function checkSelection(options: Options, filter: Selection): void {
+  const { id, urn, queue, queues, where, max, countParts } = options;
+  if (countParts && max === undefined) {
+    const message = "Cannot retry jobs: 'countParts' changes how 'max' counts, so also set 'max'";
+    throw new BabelQueueError("invalid_option", message);
+  }
   if (id !== undefined && (where ?? max) !== undefined) {
     const message = "Cannot retry jobs: an id selects a single job, so omit 'where' and 'max'";
     throw new BabelQueueError("invalid_option", message);

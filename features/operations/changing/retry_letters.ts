@@ -92,6 +92,28 @@ export class Letters {
       : source === this.#bq.internals.deadLetterQueueOf(record.queue);
   }
 
+  /**
+   * Returns the full messages of a few letters. If the first read did not keep one, this browses
+   * its queue again, as far as necessary. A letter that has left its queue since is omitted.
+   */
+  async fullMessagesOf(letters: readonly Letter[]): Promise<FoundMessage[]> {
+    const messages = new Map(letters.map((letter) => [letter, letter.fullMessage]));
+    const lacking = letters.filter(({ fullMessage }) => fullMessage === undefined);
+    // The first read has already reported the messages that it could not see.
+    const { onUnseen: _onUnseen, ...browseOptions } = this.#browseOptions;
+    for (const [source, wanted] of Map.groupBy(lacking, ({ source }) => source)) {
+      for await (const batch of scanBroker(this.#bq, source, browseOptions)) {
+        for (const stored of batch) {
+          const message = new ParsedMessage(source, stored, this.#bq.internals.limits);
+          const letter = wanted.find(({ bodyDigest }) => bodyDigest === message.bodyDigest);
+          if (letter !== undefined) messages.set(letter, message.toFoundMessage());
+        }
+        if (wanted.every((letter) => messages.get(letter) !== undefined)) break;
+      }
+    }
+    return [...messages.values()].filter((message) => message !== undefined);
+  }
+
   async #readQueue(source: string, workQueue: string): Promise<void> {
     const { transport, internals: { limits, deadLetterQueueOf } } = this.#bq;
     // A message may name the exchange that it was published to, instead of the queue where it

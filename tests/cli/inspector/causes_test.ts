@@ -173,7 +173,7 @@ test("a redrive plan's main button is a retry only if all of its dead letters ar
   });
   assert.deepEqual(await adviceFor("urn:orders:*"), {
     main: ["Redrive 1 dead letter"],
-    notices: ["If these dead letters are jobs, retry them instead of redriving them"],
+    notices: [],
   });
   assert.deepEqual((await adviceFor("urn:hooks:*", { to: "mail" })).main, [
     "Redrive 7 dead letters",

@@ -79,13 +79,13 @@ for (const window of WINDOWS) {
 
         // Find a message that stays in its queue, because the queue has no worker.
         const id = await demo.bq.publish("urn:shop:reports:build", {}, { queue: "archive" });
-        await page.goto(new URL(`/trace?id=${id}`, page.url()).href);
+        await page.goto(new URL(`trace?id=${id}`, page.url()).href);
         await page.locator("ol.trace").waitFor();
         await assertAccessible(page);
 
         // List a schedule, and open the page that confirms its removal.
         await demo.bq.schedule("daily", { everyMs: 86_400_000 }, "urn:shop:reports:build", {});
-        await page.goto(new URL("/", page.url()).href);
+        await page.goto(new URL(".", page.url()).href);
         await page.getByRole("heading", { name: "1 schedule" }).waitFor();
         await assertAccessible(page);
         await clickAndAssertAccessible("link", "Remove", "Remove the schedule daily");

@@ -48,7 +48,8 @@ test(
 
       // The right token sets a cookie, which allows reading but not writing.
       const login = await send(`/messages?queue=orders&token=${token}`);
-      assert.equal(login.headers.get("location"), `${origin}/messages?queue=orders`);
+      const cookiePath = /Path=(\/[\da-f]{32});/.exec(login.headers.get("set-cookie")!)![1];
+      assert.equal(login.headers.get("location"), `${origin}${cookiePath}/messages?queue=orders`);
       assert.match(login.headers.get("set-cookie")!, /HttpOnly; SameSite=Lax/);
       const cookie = login.headers.get("set-cookie")!.split(";")[0]!;
       assert.equal((await send("/", { headers: { cookie } })).status, 200);

@@ -1,0 +1,45 @@
+/**
+ * Tells the user what became of a change, such as a pause, that an outage has interrupted.
+ *
+ * @module
+ */
+
+import { messageOf } from "@bq/core/transport";
+import { HTTPException } from "hono/http-exception";
+import { isOutage } from "./site.ts";
+
+/** An outage during a change. The error page shows `outcome` as its title. */
+export class InterruptedChange extends HTTPException {
+  readonly outcome: string;
+
+  constructor(action: string, outcome: string, advice: string, cause: unknown) {
+    // The cause names the step that failed, such as listing the workers, and not the user's action.
+    const reason = messageOf(cause).replace(/^Cannot [^:]*: /, "").replace(/\.$/, "");
+    super(503, { message: `Cannot ${action}: ${reason}. ${advice}`, cause });
+    this.outcome = outcome;
+  }
+}
+
+/** Awaits a read that prepares a change. `action` completes "Cannot …", as in "cancel the job". */
+export function beforeChange<T>(action: string, read: Promise<T>): Promise<T> {
+  return explainOutage(read, action, "Nothing was changed", "Try again when the store is back.");
+}
+
+/** Awaits the write itself, which may have taken effect although its reply was lost. */
+export function duringChange<T>(action: string, write: Promise<T>): Promise<T> {
+  const advice = "When the store is back, check whether the change took effect.";
+  return explainOutage(write, action, "The change was not confirmed", advice);
+}
+
+async function explainOutage<T>(
+  step: Promise<T>,
+  action: string,
+  outcome: string,
+  advice: string,
+): Promise<T> {
+  try {
+    return await step;
+  } catch (error) {
+    throw isOutage(error) ? new InterruptedChange(action, outcome, advice, error) : error;
+  }
+}

@@ -45,11 +45,19 @@ const GROUP_COLUMNS: readonly Column<Group>[] = [
 function printCauses(out: Session["out"], errorGroups: readonly Group[]): void {
   for (const { urn, error, causes } of errorGroups) {
     if (causes === undefined) continue;
-    out.note(`Causes of '${out.redact(error)}' in ${urn}:`);
+    out.note(`Causes of '${out.redactStored(error)}' in ${urn}:`);
     for (const cause of causes) {
-      out.note(`${number(cause.count).padStart(5)}  ${out.redact(cause.error)}`);
+      out.note(`${number(cause.count).padStart(5)}  ${out.redactStored(cause.error)}`);
     }
   }
+}
+
+/**
+ * Returns true if a group's filter quotes one of the CLI's own secrets, such as the broker's
+ * password. `groups` uses a digest only for the secrets that it can recognize by their form.
+ */
+function quotesSecret(out: Session["out"], { error, filter }: Group): boolean {
+  return out.redactStored(error) !== error && !/ fingerprint="#[0-9a-f]{16}"$/.test(filter);
 }
 
 /** The default of `--max` for a table on a terminal. Piped and JSON output have no limit. */
@@ -99,7 +107,9 @@ export function addDlqRead(dlq: CommandUnknownOpts, session: Session): void {
       }
       if (out.json) {
         for (const row of largest) {
-          out.jsonLine({ ...row, sample: await toPrintable(row.sample, reveal) });
+          const sample = await toPrintable(out, row.sample, reveal);
+          const filter = quotesSecret(out, row) ? out.redact(row.filter) : row.filter;
+          out.jsonLine({ ...row, sample, filter });
         }
         return;
       }
@@ -112,8 +122,7 @@ export function addDlqRead(dlq: CommandUnknownOpts, session: Session): void {
         counted(result.groups.length, "group")
       }${shownSuffix}.`;
       // Suggest a command that lists the largest group, unless its filter could expose a secret.
-      const hasSecret = out.redact(largest[0].error) !== largest[0].error;
-      if (hasSecret) return out.note(summary);
+      if (quotesSecret(out, largest[0])) return out.note(summary);
       out.note(`${summary} To list the largest group:`);
       const filter = shellFilter(largest[0].filter);
       out.note({ text: `  ${name} dlq ls ${shellWord(queue)} --where ${filter}`, style: "cyan" });

@@ -10,12 +10,11 @@
 
 import type { JsonObject } from "@bq/core";
 import { type FoundMessage, planDrop, planEdit, planRedrive } from "@bq/core/operations";
-import { Once } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { loadApplication } from "../setup/application.ts";
 import { examples, repeated } from "../terminal/arguments.ts";
 import { confirmBrowseForPlan } from "../steps/consent.ts";
-import { assertKeepsCiphertexts, clearTextWarnings } from "../files/clear_text.ts";
+import { assertKeepsCiphertexts, assertNoClearText } from "../files/clear_text.ts";
 import { assertStaysEncrypted, parseEditOptions } from "../files/data_changes.ts";
 import { UsageError } from "../terminal/exit.ts";
 import {
@@ -137,7 +136,6 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       );
       const application = await loadApplication(session);
       const { cipher } = await session.config();
-      const warnOnce = new Once();
       // Decrypts, edits, validates and re-encrypts one payload. The edit must not silently replace
       // an encrypted value with plaintext, unless the user passed `--not-encrypted`.
       const change = (data: JsonObject, { urn, body }: FoundMessage): Promise<JsonObject> =>
@@ -152,10 +150,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
           const exactStored = await application.withStoredLiterals(stored, exactEdited);
           if (options.notEncrypted) return exactStored;
           if (cipher !== undefined) await assertKeepsCiphertexts(stages, cipher);
-          for (const warning of clearTextWarnings(stages)) {
-            const isNew = warnOnce.first(warning);
-            if (isNew) warn(warning);
-          }
+          assertNoClearText(stages);
           return exactStored;
         });
       await write(session, options, {

@@ -1,16 +1,17 @@
 /**
  * Finds the fields in which an edit of a dead letter would replace ciphertext with clear text.
  *
- * If the config's `cipher` decrypts the old value, the edit is refused. If a field only seems to
- * lose its encryption, as with a `<customer>:<base64>` value or a plugin with `encrypt: false`, the
- * command warns. `--not-encrypted` skips these checks, for a value that is only a key or a token.
+ * An edit is refused if the config's `cipher` decrypts the old value, or if a field seems to lose
+ * its encryption, as with a `<customer>:<base64>` value or a plugin with `encrypt: false`.
+ * `--not-encrypted` skips these checks, for a value that is only a key or a token.
  *
  * @module
  */
 
 import { DependencyError, type JsonObject } from "@bq/core";
 import type { Cipher } from "@bq/core/gdpr";
-import { MASK, maskEncrypted } from "../text/secrets.ts";
+import { arrayValuesByField, type Position, positionIn, ROOT } from "../text/fields.ts";
+import { isCiphertext } from "../text/secrets.ts";
 
 /** The versions that a payload, or one of its fields, goes through during an edit. */
 export interface EditStages<Value = JsonObject> {
@@ -22,8 +23,7 @@ export interface EditStages<Value = JsonObject> {
 }
 
 /** A string field that gets a new value, which the edit does not encrypt. */
-interface Replacement extends EditStages<unknown> {
-  readonly path: string;
+interface Replacement extends EditStages<unknown>, Position {
   readonly original: string;
 }
 
@@ -32,7 +32,7 @@ const CHECKSUM_PREFIX = /^(hmac-?)?(sha|blake)-?\d[\w-]*:/i;
 
 /** Throws if the cipher decrypts an old value that the edit would store as clear text. */
 export async function assertKeepsCiphertexts(stages: EditStages, cipher: Cipher): Promise<void> {
-  for (const { path, original, stored } of findReplacements(stages, "data")) {
+  for (const { path, original, stored } of findReplacements(stages, ROOT)) {
     if (!await canDecrypt(cipher, original) || await canDecrypt(cipher, stored)) continue;
     throw new Error(
       `Cannot change ${path}: the value is encrypted, but the config's schemas do not mark the ` +
@@ -42,8 +42,8 @@ export async function assertKeepsCiphertexts(stages: EditStages, cipher: Cipher)
   }
 }
 
-/** Returns a warning for each field that seems to lose its encryption. */
-export function clearTextWarnings(stages: EditStages): string[] {
+/** Throws if a field seems to lose its encryption. */
+export function assertNoClearText(stages: EditStages): void {
   // Without a schema for the URN, nothing tells a ciphertext from a token that resembles one.
   const hasMarks = stages.decrypted !== stages.original;
   const losesEncryption = ({ original, decrypted, stored }: Replacement): boolean => {
@@ -51,25 +51,32 @@ export function clearTextWarnings(stages: EditStages): string[] {
     return looksEncrypted(original) && !looksEncrypted(stored) &&
       (!hasMarks || original.includes(":"));
   };
-  return findReplacements(stages, "data").filter(losesEncryption).map(({ path }) =>
-    `${path} looks encrypted, and this edit stores it as clear text. To keep it encrypted, use ` +
-    "'bq dlq edit' with a config that encrypts the field."
+  const suspects = findReplacements(stages, ROOT).filter(losesEncryption);
+  if (suspects.length === 0) return;
+  // An item that has only moved to a ciphertext's index was already stored as clear text.
+  const oldValues = arrayValuesByField(stages.original);
+  const clear = suspects.find(({ field, stored }) => !oldValues.get(field)?.includes(stored));
+  if (clear === undefined) return;
+  throw new Error(
+    `${clear.path} looks encrypted, and this edit would store it as clear text. Use ` +
+      "'bq dlq edit' with a config that encrypts the field, or with --not-encrypted if clear " +
+      "text is intended",
   );
 }
 
-function findReplacements(stages: EditStages<unknown>, path: string): Replacement[] {
+function findReplacements(stages: EditStages<unknown>, at: Position): Replacement[] {
   const { original, decrypted, edited, stored } = stages;
   if (stored === undefined || stored === null || stored === original) return [];
   const isNewlyEncrypted = typeof stored === "string" && stored !== edited;
   if (isNewlyEncrypted) return [];
-  if (typeof original === "string") return [{ ...stages, original, path }];
+  if (typeof original === "string") return [{ ...stages, original, ...at }];
   return Object.entries(original ?? {}).flatMap(([name, member]) =>
     findReplacements({
       original: member,
       decrypted: memberOf(decrypted, name),
       edited: memberOf(edited, name),
       stored: memberOf(stored, name),
-    }, `${path}.${name}`)
+    }, positionIn(original, at, name))
   );
 }
 
@@ -81,8 +88,7 @@ function memberOf(value: unknown, name: string): unknown {
 /** Recognizes a ciphertext by its form, also after a key id, as in `<customer>:<base64>`. */
 function looksEncrypted(value: unknown): boolean {
   if (typeof value !== "string" || CHECKSUM_PREFIX.test(value)) return false;
-  const text = value.slice(value.lastIndexOf(":") + 1);
-  return maskEncrypted({ text })["text"] === MASK;
+  return isCiphertext(value.slice(value.lastIndexOf(":") + 1));
 }
 
 async function canDecrypt(cipher: Cipher, value: unknown): Promise<boolean> {

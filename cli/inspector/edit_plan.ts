@@ -11,13 +11,14 @@ import {
   planEdit,
   type PlanRedriveOptions,
 } from "@bq/core/operations";
-import { html } from "hono/html";
-import { clearTextWarnings } from "../files/clear_text.ts";
+import { assertNoClearText } from "../files/clear_text.ts";
 import { parseEdit } from "./changes.ts";
+import { Differences } from "./differences.ts";
 import type { Site } from "./site.ts";
-import { displayText, type Html } from "./views/format.ts";
+import { differenceList } from "./views/edit.ts";
+import type { Html } from "./views/format.ts";
 
-/** Plans an edit, and warns if it overwrites a ciphertext that the editor did not mask. */
+/** Plans an edit. It is refused if it would store an encrypted field as clear text. */
 export async function planMaskedEdit(
   site: Site,
   queue: string,
@@ -25,17 +26,18 @@ export async function planMaskedEdit(
   options: PlanRedriveOptions,
 ): Promise<{ readonly plan: Plan; readonly change: Html }> {
   const applyEdit = parseEdit(text, whole);
-  const warnings = new Set<string>();
-  const change: EditOptions["change"] = async (original, message) => {
-    const edited = await applyEdit(original, message);
-    const stages = { original, decrypted: original, edited, stored: edited };
-    for (const warning of clearTextWarnings(stages)) warnings.add(warning);
-    return edited;
+  const differences = new Differences();
+  // `change` runs again when the plan is applied.
+  let isPlanning = true;
+  const change: EditOptions["change"] = (original, message) => {
+    const { shown, edited, result } = applyEdit(original, message);
+    // The editor does not mask a ciphertext that follows a key id, so it can be overwritten.
+    assertNoClearText({ original, decrypted: original, edited: result, stored: result });
+    if (isPlanning) differences.add(shown, edited);
+    return result;
   };
   const check = (urn: string, data: JsonObject): unknown => site.options.check?.(urn, data);
   const plan = await planEdit(site.bq, queue, { ...options, change, check });
-  return {
-    plan: { ...plan, warnings: [...plan.warnings, ...warnings] },
-    change: html`<pre>${displayText(text.replaceAll("\r\n", "\n"), 2_000)}</pre>`,
-  };
+  isPlanning = false;
+  return { plan, change: differenceList(differences) };
 }

@@ -17,6 +17,7 @@
  * @module
  */
 
+import type { BabelQueue } from "@bq/core";
 import {
   exportMessages,
   exportTimers,
@@ -35,7 +36,9 @@ import type { Context, Hono } from "hono";
 import { html, raw } from "hono/html";
 import { HTTPException } from "hono/http-exception";
 import { parseLabel } from "../text/label.ts";
+import { redact } from "../text/secrets.ts";
 import { unseenText, unsureText } from "../text/words.ts";
+import { withWarningListener } from "./filter_warnings.ts";
 import { listNewest } from "./newest.ts";
 import type { MessageLocation, Site } from "./site.ts";
 import { searchQueuesForId, tryWithin } from "./tracing.ts";
@@ -52,6 +55,7 @@ import {
   queuePage,
   type QueueView,
 } from "./views/queue.ts";
+import { atResults } from "./views/pager.ts";
 import { scheduleList } from "./views/schedules.ts";
 import { traceList } from "./views/trace.ts";
 
@@ -103,6 +107,10 @@ export function addReadRoutes(app: Hono, site: Site): void {
       ...placeOf(c, site),
       ...(tab === "causes" ? { dead: true, timers: false } : {}),
     };
+    // The filter form comes here first. If its own URL had the fragment, submitting the same filter
+    // again would only scroll, and not reload the list.
+    const { submitted, ...query } = c.req.query();
+    if (submitted) return c.redirect(atResults(site.link(c.req.param("tab"), query)), 303);
     const where = c.req.query("where")?.trim() ?? "";
     const [row] = await site.stats([place.queue]);
     const newest = tab === "list" && !place.timers && c.req.query("newest") === "true";
@@ -126,17 +134,19 @@ export function addReadRoutes(app: Hono, site: Site): void {
       site,
       place,
       (content) => queuePage(site, view, content),
-      async (browseOptions) => {
+      async (browseOptions, warn) => {
+        const bq = where === "" ? site.bq : withWarningListener(site.bq, warn);
         if (tab === "list") {
           const schedules = place.timers && scheduleList(site, await site.schedules([place.queue]));
           return html`${schedules}${await renderList(
             site,
+            bq,
             view,
             c.req.query("after"),
             browseOptions,
           )}`;
         }
-        const causes = await groups(site.bq, site.nameOf(place), { ...browseOptions, where });
+        const causes = await groups(bq, site.nameOf(place), { ...browseOptions, where });
         return await explainIfEmpty(site, place, causes.matched, causeList(site, view, causes));
       },
     );
@@ -145,10 +155,13 @@ export function addReadRoutes(app: Hono, site: Site): void {
   app.on(getAndPost, "/message", async (c) => {
     const place = placeOf(c, site);
     const ref = c.req.query("ref") ?? "";
+    const showsStored = c.req.query("stored") === "true";
     const toPage = (content: Html): Html => messagePage(site, place, content);
     // On a broker that cannot peek, a list caches its messages, so opening one needs no receive.
     const cached = c.req.method === "POST" ? undefined : site.recall(place, ref);
-    if (cached !== undefined) return c.html(toPage(messageDetails(site, place, cached, null)));
+    if (cached !== undefined) {
+      return c.html(toPage(messageDetails(site, place, cached, null, showsStored)));
+    }
     return await browseWithConsent(
       c,
       site,
@@ -156,7 +169,8 @@ export function addReadRoutes(app: Hono, site: Site): void {
       toPage,
       async (browseOptions) => {
         const message = await findMessage(site, place, ref, browseOptions);
-        return messageDetails(site, place, message, await renderInlineTrace(site, place, message));
+        const trace = await renderInlineTrace(site, place, message);
+        return messageDetails(site, place, message, trace, showsStored);
       },
     );
   });
@@ -206,12 +220,13 @@ function messagesAt(
   site: Site,
   place: MessageLocation,
   options: SearchOptions,
+  bq: BabelQueue = site.bq,
 ): AsyncIterable<FoundMessage> {
-  if (!place.timers) return search(site.bq, site.nameOf(place), options);
+  if (!place.timers) return search(bq, site.nameOf(place), options);
   // These callbacks report messages that a search misses because consumers hold them. That cannot
   // happen to timers.
   const { onUnseen: _unseen, onUnsure: _unsure, ...timerOptions } = options;
-  return searchTimers(site.bq, site.nameOf(place), timerOptions);
+  return searchTimers(bq, site.nameOf(place), timerOptions);
 }
 
 /**
@@ -239,14 +254,15 @@ export async function findWithoutReceiving(
  *
  * @param place Where the content is. If browsing it has no side effects, there is no prompt.
  * @param toPage Wraps the content, or the confirmation prompt, in the page's layout.
- * @param renderContent Browses with the given options, and returns the content.
+ * @param renderContent Browses with the given options, and returns the content. Its `warn` adds a
+ *   warning above the content.
  */
 async function browseWithConsent(
   c: Context,
   site: Site,
   place: MessageLocation,
   toPage: (content: Html) => Html,
-  renderContent: (browseOptions: Look) => Promise<Html>,
+  renderContent: (browseOptions: Look, warn: (text: string) => void) => Promise<Html>,
 ): Promise<Response> {
   const { signal } = c.req.raw;
   const receiveWarning = site.receiveWarningFor(place);
@@ -259,7 +275,7 @@ async function browseWithConsent(
       // broker cannot count them, `onUnsure` gets the number of workers that may hold some.
       onUnseen: (count) => warnings.add(unseenText(count)),
       onUnsure: (workers) => warnings.add(unsureText(workers)),
-    });
+    }, (text) => warnings.add(redact(text)));
     return html`${warningList(site, [...warnings])}${content}`;
   };
   if (receiveWarning === undefined) return c.html(toPage(await renderWithWarnings(false)));
@@ -271,7 +287,8 @@ async function browseWithConsent(
     const content = `${await renderWithWarnings(true)}`;
     const newCacheId = crypto.randomUUID();
     site.cachedPages.set(newCacheId, { of: pageUrl, atMs: site.now(), content });
-    return c.redirect(site.link(route, { ...query, look: newCacheId }), 303);
+    const url = site.link(route, { ...query, look: newCacheId });
+    return c.redirect(route === "message" ? url : atResults(url), 303);
   }
   const cached = site.cachedPages.get(cacheId);
   // `of` is the URL that the HTML was rendered for. `browseConsentPrompt` renders the warning and the button,
@@ -285,6 +302,7 @@ async function browseWithConsent(
 /** Renders one page of messages, starting after the cursor `after`. */
 async function renderList(
   site: Site,
+  bq: BabelQueue,
   { place, where, newest = false }: QueueView,
   after: string | undefined,
   browseOptions: Look,
@@ -297,9 +315,14 @@ async function renderList(
   };
   // Render messages as they arrive, so that fifty large bodies are never in memory together.
   const entries = newest
-    ? await listNewest(messagesAt(site, place, { ...browseOptions, where }), max, after, renderRow)
+    ? await listNewest(
+      messagesAt(site, place, { ...browseOptions, where }, bq),
+      max,
+      after,
+      renderRow,
+    )
     : await Array.fromAsync(
-      messagesAt(site, place, { ...browseOptions, where, max, ...(after ? { after } : {}) }),
+      messagesAt(site, place, { ...browseOptions, where, max, ...(after ? { after } : {}) }, bq),
       (message) => ({ cursor: message.cursor, row: renderRow(message) }),
     );
   const shown = entries.slice(0, PAGE_SIZE);

@@ -267,12 +267,14 @@ export async function loadApplication(session: Session): Promise<Application> {
 /**
  * Returns the function that prepares data for display. It masks encrypted fields, or decrypts them
  * with `--reveal`. Data that cannot be decrypted stays masked, and the exit code becomes 3.
+ * `--reveal` also stops the output from redacting stored errors.
  */
 export async function createRevealer(
   session: Session,
   reveal: boolean | undefined,
 ): Promise<Reveal> {
   if (!reveal) return ({ data }) => Promise.resolve(maskEncrypted(data));
+  session.out.reveals = true;
   const application = await loadApplication(session);
   if (!application.encrypts) {
     session.out.problem(

@@ -12,6 +12,7 @@ import { oneLineError } from "../text/one_line.ts";
 import type { Column, Output } from "./output.ts";
 import { jsonText } from "../text/printable.ts";
 import { maskEncryptedText, redact, type Reveal } from "../text/secrets.ts";
+import { redactDeadLetterText, redactErrorHeaders } from "../text/stored_errors.ts";
 import { age, due, moment, number, utc } from "../text/words.ts";
 
 /**
@@ -32,16 +33,17 @@ export interface PrintableMessage extends Omit<FoundMessage, "body" | "key" | "c
 
 /** Prepares a message for printing. `reveal` masks or decrypts its encrypted fields. */
 export async function toPrintable(
+  out: Output,
   message: FoundMessage | FoundTimer,
   reveal: Reveal,
 ): Promise<PrintableMessage> {
   const { queue, state, ref, id, urn, traceId, attempts, createdAtMs } = message;
-  const { problem, deadLetter, headers, key = null, body } = message;
+  const { problem, deadLetter, key = null, body } = message;
   const displayData = await reveal(message);
   const data: JsonObject | null = displayData && withExactNumbers(displayData, body);
   return {
     ...{ queue, state, ref, id, urn, traceId, attempts, createdAtMs, data, problem, deadLetter },
-    headers,
+    headers: redactErrorHeaders(message, (text) => out.redactStored(text)),
     key: isBytes(key) ? { base64: toBase64Text(key) } : key,
     bytes: body.length,
     ...("dueAtMs" in message && { dueAtMs: message.dueAtMs, cancelable: message.cancelable }),
@@ -128,7 +130,7 @@ export async function printList(
   };
   try {
     for await (const message of messages) {
-      rows.push(await toPrintable(message, reveal));
+      rows.push(await toPrintable(out, message, reveal));
       total++;
       if (out.json || rows.length === ROWS_PER_PAGE) flushRows();
       if (!await out.ready()) break;
@@ -158,9 +160,10 @@ export async function printMessage(
   reveal: Reveal,
   showsFullText: boolean,
 ): Promise<void> {
-  const view = await toPrintable(message, reveal);
+  const view = await toPrintable(out, message, reveal);
   if (out.json) return out.jsonLine(view);
   const { deadLetter, key } = view;
+  const redactStored = (text: string): string => out.redactStored(text);
   const fields: readonly (readonly [string, string | null | undefined])[] = [
     ["id", view.id],
     ["ref", `ref:${view.ref}`],
@@ -172,8 +175,8 @@ export async function printMessage(
     ["from", deadLetter?.originalQueue],
     ["reason", deadLetter?.reason],
     ["exception", deadLetter?.exception],
-    ["error", deadLetter?.error],
-    ["problem", view.problem],
+    ["error", deadLetter && redactStored(deadLetter.error)],
+    ["problem", view.problem && redactStored(view.problem)],
     ["key", key === null ? null : jsonText(key)],
     ...Object.entries(view.headers ?? {}).map(([name, value]) =>
       ["header", `${name}: ${value}`] as const
@@ -208,7 +211,7 @@ export async function printMessage(
     return printTruncated(jsonText(view.data, 2), MAX_DATA_LENGTH, (visible) => out.text(visible));
   }
   printTruncated(
-    maskEncryptedText(new TextDecoder().decode(message.body)),
+    maskEncryptedText(redactDeadLetterText(new TextDecoder().decode(message.body), redactStored)),
     MAX_BODY_LENGTH,
     (visible) => out.line(visible),
   );

@@ -9,6 +9,7 @@ import { styleText } from "node:util";
 import type { Io, OutputStream } from "./io.ts";
 import { cut, jsonText, printable, widthOf } from "../text/printable.ts";
 import { redact } from "../text/secrets.ts";
+import { redactErrorMembers } from "../text/stored_errors.ts";
 
 /** A text colour or font weight. */
 export type Style = "bold" | "dim" | "red" | "green" | "yellow" | "cyan" | "blue";
@@ -36,6 +37,8 @@ const MAX_CELL_LENGTH = 1_000;
 export class Output {
   /** True if `--json` was passed, so results must be printed as JSON. */
   json = false;
+  /** True if `--reveal` was passed, so stored errors are printed with their secrets. */
+  reveals = false;
   /** Known secrets, such as a URL's password, which `redact` and `problem` mask. */
   readonly secrets: Set<string> = new Set();
   readonly #io: Io;
@@ -62,9 +65,9 @@ export class Output {
     this.#writeStdout(`${text.split("\n").map(printable).join("\n")}\n`);
   }
 
-  /** Prints a value as one line of JSON. */
+  /** Prints a value as one line of JSON, with its errors redacted. */
   jsonLine(value: unknown): void {
-    this.line(jsonText(value));
+    this.line(jsonText(redactErrorMembers(value, (text) => this.redactStored(text))));
   }
 
   /** Prints a table that fits the terminal, or with `--json`, one line of JSON per row. */
@@ -75,7 +78,9 @@ export class Output {
     const styledRows = [
       columns.map(({ title }): Part => ({ text: title, style: "bold" })),
       ...rows.map((row) =>
-        columns.map(({ cell, redacted }) => redacted ? this.redact(textOf(cell(row))) : cell(row))
+        columns.map(({ cell, redacted }) =>
+          redacted ? this.redactStored(textOf(cell(row))) : cell(row)
+        )
       ),
     ];
     const escapedRows = styledRows.map((row) =>
@@ -119,6 +124,11 @@ export class Output {
   /** Returns the text with credentials and known secrets masked. */
   redact(text: string): string {
     return redact(text, this.secrets);
+  }
+
+  /** Like `redact`, for a stored error, which `--reveal` shows unchanged. */
+  redactStored(text: string): string {
+    return this.reveals ? text : this.redact(text);
   }
 
   /**

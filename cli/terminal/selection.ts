@@ -45,7 +45,10 @@ export function receiveOption(): Option<"--receive"> {
 
 /** Creates the `--reveal` option. */
 export function revealOption(): Option<"--reveal"> {
-  return new Option("--reveal", "decrypt encrypted fields with the config's cipher");
+  return new Option(
+    "--reveal",
+    "decrypt fields with the config's cipher, and show passwords in errors",
+  );
 }
 
 /** Creates the optional argument that selects one message by id. */

@@ -22,7 +22,7 @@ export const MASK = "[encrypted]";
  * Guesses whether a string is a ciphertext: the Base64 of a nonce, a value and a tag. Together
  * these are at least 29 bytes, which is 40 characters.
  */
-function isCiphertext(text: string): boolean {
+export function isCiphertext(text: string): boolean {
   if (text.length < 40 || text.length % 4 !== 0 || !/^[A-Za-z0-9+/]+={0,2}$/.test(text)) {
     return false;
   }

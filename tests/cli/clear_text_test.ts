@@ -26,25 +26,29 @@ const EDITS = [
     what: "a ciphertext that the config does not mark",
     config: { cipher, schemas: noSchemas },
     flags: "--set email=new",
-    isRefused: true,
+    refusedField: "email",
   },
   {
     what: "an unmarked ciphertext with --not-encrypted",
     config: { cipher, schemas: noSchemas },
     flags: "--set email=new --not-encrypted",
   },
-  { what: "a ciphertext with a key id", flags: "--set phone=new", warnsOf: ["phone"] },
+  { what: "a ciphertext with a key id", flags: "--set phone=new", refusedField: "phone" },
+  {
+    what: "a ciphertext with a key id, with --not-encrypted",
+    flags: "--set phone=new --not-encrypted",
+  },
   {
     what: "any field, with a plugin that only decrypts",
     config: { plugins: [gdpr({ cipher, schemas, encrypt: false })] },
     flags: "--set shop=9",
-    warnsOf: ["email"],
+    refusedField: "email",
   },
   {
     what: "a possible ciphertext, with a plugin that does not have the schema",
     config: { plugins: [gdpr({ cipher, schemas: noSchemas })] },
     flags: "--set token=new",
-    warnsOf: ["token"],
+    refusedField: "token",
   },
   { what: "a marked field", config: { cipher, schemas }, flags: "--set email=new" },
   {
@@ -55,9 +59,9 @@ const EDITS = [
   { what: "a checksum with a sha256: prefix", flags: "--set digest=new" },
 ];
 
-for (const { what, config, flags, isRefused = false, warnsOf = [] } of EDITS) {
-  const warning = warnsOf.length > 0 ? `warns about ${warnsOf[0]}` : "gives no clear-text warning";
-  const outcome = isRefused ? "is refused" : warning;
+for (const { what, config, flags, refusedField } of EDITS) {
+  const isRefused = refusedField !== undefined;
+  const outcome = isRefused ? "is refused" : "is accepted";
   test(`dlq edit of ${what} ${outcome}`, async () => {
     const store = new MemoryStore();
     const visit = new Visit({}, memory({ store }));
@@ -72,17 +76,17 @@ for (const { what, config, flags, isRefused = false, warnsOf = [] } of EDITS) {
 
     const { stderr } = await runBq(`dlq edit orders.dlq --yes ${flags}`.split(" "), { cwd });
 
-    const warnings = stderr.matchAll(/data\.(\w+) looks encrypted/g);
-    assert.deepEqual(Array.from(warnings, ([, field]) => field), warnsOf);
-    assert.equal(stderr.includes("Cannot change data.email"), isRefused, stderr);
+    const [, field] = /data\.(\w+)(?: looks|: the value is) encrypted/.exec(stderr) ?? [];
+    assert.equal(field, refusedField, stderr);
     // An accepted edit redrives both dead letters.
     assert.equal((await visit.bodies("orders")).length, isRefused ? 0 : 2);
   });
 }
 
-test("the inspector's plan warns of an edit of a ciphertext with a key id", async () => {
+test("the inspector refuses an edit of a ciphertext with a key id", async () => {
   const visit = new Visit();
   await visit.fail(1, { phone: `7:${TOKEN}` });
   const plan = await visit.post("/plan?queue=orders", { action: "edit", text: '{"phone":"1"}' });
+  assert.equal(plan.status, 400);
   assert.match(visibleText(plan), /data\.phone looks encrypted/);
 });

@@ -149,7 +149,7 @@ test("only on Windows, an export to standard output recommends --out", async () 
   assert.doesNotMatch((await shop.bq("export orders.dlq")).stderr, /--out/);
 });
 
-test("lists and plans omit passwords and stacks, unlike --json, show and export", async () => {
+test("lists and plans omit passwords and stacks, unlike --reveal and export", async () => {
   const store = new MemoryStore();
   const options = { queue: "orders", deadLetter: { stack: true }, maxAttempts: 1, onEvent() {} };
   const client = new BabelQueue(memory({ store }), options);
@@ -167,7 +167,13 @@ test("lists and plans omit passwords and stacks, unlike --json, show and export"
     assert.match(stdout, /not saved.*\*\*\*@db is down/, `'${line}' printed: ${stdout}`);
     assert.doesNotMatch(stdout, /hunter22|shell_test/, `'${line}' printed: ${stdout}`);
   }
-  for (const line of ["dlq ls orders.dlq --json", "dlq show orders.dlq", "export orders.dlq"]) {
+  for (
+    const line of [
+      "dlq ls orders.dlq --json --reveal",
+      "dlq show orders.dlq --reveal",
+      "export orders.dlq",
+    ]
+  ) {
     const { stdout } = assertExitCode(await run(line));
     assert.match(stdout, /shell_test[^]*hunter22/, `'${line}' printed: ${stdout}`);
   }

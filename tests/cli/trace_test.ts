@@ -303,7 +303,7 @@ test("if browsing receives messages, a trial reports them as unknown instead of 
   assert.match(await readReport(), /5 unknown/);
 });
 
-crewTest("trace hides a password in a job's error, except with --json", async (crew) => {
+crewTest("trace hides a password in a job's error, except with --reveal", async (crew) => {
   const bq = crew.client();
   const jobs = new Jobs(bq);
   jobs.handle(ORDER, () => Promise.reject(new Error("no postgres://shop:opensesame@db/shop")));
@@ -313,6 +313,10 @@ crewTest("trace hides a password in a job's error, except with --json", async (c
   const { stdout } = assertExitCode(await crew.bq(`trace ${id}`));
   assert.match(stdout, /JOB .*\n.*no postgres:/);
   assert.doesNotMatch(stdout, /opensesame/);
-  const job = valuesIn(assertExitCode(await crew.bq(`trace ${id} --json`))).at(-1);
+  for (const line of [`trace ${id}`, `jobs show ${id}`, "jobs list --state failed"]) {
+    const { error } = valuesIn(assertExitCode(await crew.bq(`${line} --json`))).at(-1);
+    assert.equal(error.message, "no postgres://***@db/shop", `'${line}' printed ${error.message}`);
+  }
+  const job = valuesIn(assertExitCode(await crew.bq(`trace ${id} --json --reveal`))).at(-1);
   assert.match(job.error.message, /opensesame/);
 });

@@ -83,7 +83,7 @@ input[aria-invalid="true"] { border-color: var(--bad); }
 .rate { margin-left: auto; }
 .rate input { width: 84px; margin-inline: 4px; }
 
-.tabs { display: flex; flex-wrap: wrap; gap: 0 24px; margin-bottom: 16px; border-bottom: 1px solid var(--line); }
+.tabs { display: flex; flex-wrap: wrap; gap: 0 24px; margin-bottom: 16px; border-bottom: 1px solid var(--line); scroll-margin-top: 8px; }
 .tabs a { margin-bottom: -1px; padding: 8px 2px; color: var(--quiet); font-weight: 500; text-decoration: none; }
 .tabs a:hover { color: var(--text); }
 .tabs a[aria-current="page"] { border-bottom: 2px solid var(--accent); color: var(--accent); }

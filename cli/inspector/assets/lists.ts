@@ -52,6 +52,8 @@ export const LISTS: string = `
 
 .title { color: inherit; font-weight: 600; text-decoration: none; }
 a.title:hover { color: var(--accent); text-decoration: underline; }
+.id { white-space: nowrap; }
+.title + .id { margin-left: 6px; }
 .failure { color: var(--bad); }
 .clamp { display: -webkit-box; -webkit-box-orient: vertical; -webkit-line-clamp: 3; overflow: hidden; }
 #job .facts .clamp { display: block; }
@@ -98,6 +100,10 @@ a.title:hover { color: var(--accent); text-decoration: underline; }
 .facts { padding: 10px var(--pad); }
 .facts > div { display: grid; grid-template-columns: minmax(0, 110px) minmax(0, 1fr); gap: 12px; padding: 5px 0; }
 .facts dt { color: var(--quiet); }
+
+.differences li + li { margin-top: 6px; }
+.differences del { color: var(--bad); text-decoration: none; }
+.differences ins { color: var(--good); text-decoration: none; }
 
 .trace { padding: 16px var(--pad) 4px; }
 .trace li { position: relative; padding: 0 0 14px 24px; }

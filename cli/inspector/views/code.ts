@@ -8,7 +8,8 @@
 import type { JsonObject } from "@bq/core";
 import { html } from "hono/html";
 import { isExactNumber } from "../../text/exact_numbers.ts";
-import { maskEncrypted, maskEncryptedText } from "../../text/secrets.ts";
+import { maskEncrypted, maskEncryptedText, redact } from "../../text/secrets.ts";
+import { redactDeadLetterText } from "../../text/stored_errors.ts";
 import { displayText, type Html } from "./format.ts";
 
 /** Maximum number of characters shown in a block of data or bytes. */
@@ -28,11 +29,14 @@ const JSON_TOKEN = /("(?:[^"\\\n]|\\.)*"(?::|)|-?\b\d[\d.eE+-]*|\btrue\b|\bfalse
 /**
  * Formats data as JSON of at most about `maxChars` characters, with encrypted values masked. `cut`
  * is true if anything was omitted. Traversal stops at the limit, to keep large messages cheap.
+ *
+ * @param showsStored Disables the masking.
  */
 export function formatData(
   data: JsonObject,
   maxChars: number,
   indent: number,
+  showsStored: boolean = false,
 ): { text: string; cut: boolean } {
   let remainingChars = maxChars;
   let isTruncated = false;
@@ -55,21 +59,25 @@ export function formatData(
     }
     return Array.isArray(value) ? members.map(([, member]) => member) : Object.fromEntries(members);
   };
-  const masked = maskEncrypted(copyUpToLimit(data, 0) as JsonObject);
+  const copy = copyUpToLimit(data, 0) as JsonObject;
   const replacer = (_: string, value: unknown): unknown => {
     // `JSON.stringify` throws for a `bigint` (an integer beyond 2^53), so write its raw digits.
     if (typeof value === "bigint") return (JSON as unknown as RawJson).rawJSON(`${value}`);
     return typeof value === "string" ? value.slice(0, maxChars + 1) : value;
   };
-  const text = JSON.stringify(masked, replacer, indent);
+  const text = JSON.stringify(showsStored ? copy : maskEncrypted(copy), replacer, indent);
   return { text: displayText(text, maxChars), cut: isTruncated || text.length > maxChars };
 }
 
 /**
- * Formats the start of a body as text with ciphertexts masked, or as hexadecimal if it is not valid
- * UTF-8. `cut` is true if anything was omitted.
+ * Formats the start of a body as text, or as hexadecimal if it is not valid UTF-8. In text, secrets
+ * in `dead_letter` are redacted, and ciphertexts are masked unless `showsStored` is set. `cut` is
+ * true if anything was omitted.
  */
-export function formatBytes(body: Uint8Array): { text: string; cut: boolean } {
+export function formatBytes(
+  body: Uint8Array,
+  showsStored: boolean = false,
+): { text: string; cut: boolean } {
   let text: string;
   try {
     // Decode twice as much as is shown, so that a ciphertext that crosses the display limit is
@@ -81,7 +89,8 @@ export function formatBytes(body: Uint8Array): { text: string; cut: boolean } {
     const hex = Array.from(prefix, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
     return { text: hex, cut: prefix.length < body.length };
   }
-  const masked = maskEncryptedText(text);
+  const redacted = redactDeadLetterText(text, redact);
+  const masked = showsStored ? redacted : maskEncryptedText(redacted);
   const isTruncated = masked.length > MAX_CODE_CHARS || body.length > 2 * MAX_CODE_CHARS;
   return { text: displayText(masked, MAX_CODE_CHARS), cut: isTruncated };
 }

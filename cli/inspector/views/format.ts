@@ -30,6 +30,16 @@ export function displayText(text: string, maxChars: number = 200): string {
   return truncated.replace(INVISIBLE_CHARACTERS, unicodeEscape);
 }
 
+/**
+ * Renders an id for a row, with the whole id as a tooltip. A long id keeps both ends, because
+ * ids that count up or start with a time differ only at the end.
+ */
+export function shortId(id: string): Html | undefined {
+  if (id === "") return undefined;
+  const text = id.length <= 20 ? id : `${id.slice(0, 8)}…${id.slice(-6)}`.toWellFormed();
+  return html`<code class="quiet id" title="${displayText(id)}">${displayText(text)}</code>`;
+}
+
 /** Formats a count, or a dash if it is unknown. */
 export function formatCount(value: number | null | undefined): string {
   return value === null || value === undefined ? "–" : NUMBER_FORMAT.format(value);

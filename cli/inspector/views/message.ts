@@ -10,9 +10,18 @@ import { isBytes } from "@bq/core/transport";
 import type { FoundMessage, FoundTimer } from "@bq/core/operations";
 import { html } from "hono/html";
 import { withExactNumbers } from "../../text/exact_numbers.ts";
+import { MASK, redact } from "../../text/secrets.ts";
+import { redactErrorHeaders } from "../../text/stored_errors.ts";
 import type { MessageLocation, Site } from "../site.ts";
 import { formatBytes, formatData, highlightJson, MAX_CODE_CHARS } from "./code.ts";
-import { displayText, formatCount, formatDate, formatSize, type Html } from "./format.ts";
+import {
+  displayText,
+  errorText,
+  formatCount,
+  formatDate,
+  formatSize,
+  type Html,
+} from "./format.ts";
 import { actionButtons, factList, icon, layout } from "./layout.ts";
 import { isTimer, stateChip, titleOf } from "./queue.ts";
 
@@ -44,12 +53,17 @@ function inlineCode(text: string | null | undefined): Html | undefined {
   return text ? html`<code>${displayText(text, 500)}</code>` : undefined;
 }
 
-/** Renders a message's details. If `trace` is null, a link to the trace is shown instead. */
+/**
+ * Renders a message's details. If `trace` is null, a link to the trace is shown instead.
+ *
+ * @param showsStored Shows the values that look encrypted as they are stored.
+ */
 export function messageDetails(
   site: Site,
   place: MessageLocation,
   message: FoundMessage,
   trace: Html | null,
+  showsStored: boolean,
 ): Html {
   const { ref, data, body, traceId } = message;
   const cutNotice = html`
@@ -58,13 +72,15 @@ export function messageDetails(
         body.length,
       )} message is shown. Download the message to see the rest.</p>
   `;
-  const json = data && formatData(withExactNumbers(data, body), MAX_CODE_CHARS, 2);
-  const bytes = formatBytes(body);
+  const json = data && formatData(withExactNumbers(data, body), MAX_CODE_CHARS, 2, showsStored);
+  const bytes = formatBytes(body, showsStored);
   const rawBytes = html`<pre class="code bytes quiet">${bytes.text}</pre>${bytes.cut && cutNotice}`;
   // `problem` is set if the body is not a valid envelope. Such a message can only be dropped here.
   const mendable = message.problem === null;
   const href = site.link("bytes", { ...place, ref });
-  const download = html`<a class="button" href="${href}" download>${icon("download")}Download</a>`;
+  const download = html`<a class="button" href="${href}">${icon("download")}Download</a>`;
+  const hasMasks = (json ?? bytes).text.includes(MASK);
+  const maskNotice = (showsStored || hasMasks) && maskingNotice(site, place, ref, showsStored);
   const traceUrl = site.link("trace", { id: traceId.slice(0, 500), queue: place.queue });
   const traceContent = trace ??
     html`<p class="foot"><a href="${traceUrl}">Find the rest of this trace</a></p>`;
@@ -77,6 +93,7 @@ export function messageDetails(
     ${errorCard(message)}
     <div class="columns">
       <div>
+        ${maskNotice}
         ${json && card("Data", html`${highlightJson(json.text)}${json.cut && cutNotice}`)}
         ${card("Exact bytes", rawBytes, download)}
       </div>
@@ -89,6 +106,21 @@ export function messageDetails(
   `;
 }
 
+/** Explains the masks, and links to the same page with or without them. */
+function maskingNotice(
+  site: Site,
+  place: MessageLocation,
+  ref: string,
+  showsStored: boolean,
+): Html {
+  const text = showsStored
+    ? "Values are shown as they are stored. Nothing is decrypted."
+    : `${MASK} is a guess from a value's form, so it can also hide a long random id.`;
+  const href = site.link("message", { ...place, ref, stored: !showsStored });
+  const label = showsStored ? "Mask them again" : "Show the stored values";
+  return html`<p class="notice"><span>${text}</span><a href="${href}">${label}</a></p>`;
+}
+
 /** Renders why a message was dead-lettered or is invalid, or why workers gave up on a timer. */
 function errorCard({ deadLetter, problem, parked }: Partial<FoundTimer>): Html | undefined {
   const error = deadLetter?.error || parked || problem;
@@ -96,8 +128,8 @@ function errorCard({ deadLetter, problem, parked }: Partial<FoundTimer>): Html |
   return html`
     <section class="card problem">
       <h3>${displayText(deadLetter?.exception || "Error")}</h3>
-      <pre>${displayText(error, 4_000)}</pre>
-      ${problem && problem !== error && html`<p>${displayText(problem, 500)}</p>`}
+      <pre>${errorText({ message: error }, 4_000)}</pre>
+      ${problem && problem !== error && html`<p>${errorText({ message: problem }, 500)}</p>`}
     </section>
   `;
 }
@@ -119,7 +151,7 @@ function metadataList(message: FoundMessage, traceUrl: string): Html {
 }
 
 function headerList(message: FoundMessage): Html {
-  const entries = Object.entries(message.headers);
+  const entries = Object.entries(redactErrorHeaders(message, redact));
   if (entries.length === 0) return html`<p class="foot">This message has no headers.</p>`;
   const rows = entries.slice(0, MAX_HEADERS).map(([name, value]) =>
     [displayText(name), inlineCode(value) ?? ""] as const

@@ -1,5 +1,6 @@
 /**
- * Splits the inspector's in-memory lists into numbered pages.
+ * Splits the inspector's in-memory lists into numbered pages, and makes links open a page at its
+ * list.
  *
  * @module
  */
@@ -9,6 +10,14 @@ import { formatCount, type Html } from "./format.ts";
 
 /** Maximum number of items on a page. */
 export const PAGE_SIZE = 50;
+
+/** The id of the element at which a queue's page shows its list, below the counts and charts. */
+export const RESULTS_ID = "results";
+
+/** Adds the fragment that makes the browser scroll to the list. */
+export function atResults(url: string): string {
+  return `${url}#${RESULTS_ID}`;
+}
 
 /**
  * Returns one page's items, and the Previous and Next links if there are several pages. Pages count

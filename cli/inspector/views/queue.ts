@@ -37,9 +37,11 @@ import {
   formatCount,
   formatSize,
   type Html,
+  shortId,
 } from "./format.ts";
 import { actionButtons, emptyState, icon, layout } from "./layout.ts";
 import { depthChart, liveToggle, POLL_INTERVAL_MS, tiles } from "./overview.ts";
+import { atResults, RESULTS_ID } from "./pager.ts";
 
 const MAX_CAUSES = 100;
 
@@ -98,7 +100,7 @@ export function queuePage(
     <div class="compact">${tiles([row], depthTile)}</div>
     ${hasCompanion(site.bq) && activity(site, row, view.minutes)}
     <div id="timers" data-live>${timerNotice(site, row)}</div>
-    <nav class="tabs" aria-label="Views of this queue">
+    <nav class="tabs" id="${RESULTS_ID}" aria-label="Views of this queue">
       ${tabLink("Messages", site.link("messages", { queue, where }), !dead && !timers)}
       ${tabLink("Causes", site.link("causes", { queue, where }), tab === "causes")}
       ${tabLink(
@@ -147,6 +149,7 @@ function filterForm(
   return html`
     <form class="filter" role="search" aria-label="Messages" action="${formUrl}">
       <input type="hidden" name="queue" value="${place.queue}">
+      <input type="hidden" name="submitted" value="true">
       ${place.dead && html`<input type="hidden" name="dead" value="true">`}
       ${place.timers && html`<input type="hidden" name="timers" value="true">`}
       ${newest && html`<input type="hidden" name="newest" value="true">`}
@@ -164,7 +167,7 @@ function filterForm(
 
 function emptyList(site: Site, place: MessageLocation, where: string): Html {
   if (where !== "") {
-    const href = site.link("messages", { ...place });
+    const href = atResults(site.link("messages", { ...place }));
     const clearFilter = html`<a class="button" href="${href}">Clear the filter</a>`;
     return emptyState(
       "search",
@@ -203,7 +206,7 @@ function toolbar(
 ): Html {
   const href = site.link("export", { ...place, where });
   const suffix = where === "" ? " all" : " matches";
-  const exportLink = html`<a class="button" href="${href}" download>${icon("download")}Export</a>`;
+  const exportLink = html`<a class="button" href="${href}">${icon("download")}Export</a>`;
   return html`
     <div class="toolbar">
       <h2>${summary}</h2>
@@ -232,7 +235,7 @@ export function causeList(
   if (groups.length === 0) return emptyList(site, place, where);
   const items = groups.slice(0, MAX_CAUSES).map((group) => {
     const { filter } = group;
-    const href = site.link("messages", { ...place, where: filter });
+    const href = atResults(site.link("messages", { ...place, where: filter }));
     // A `problem` means that the body is not a valid envelope, so only Drop is offered.
     const buttonStyle = { primary: false, mendable: group.sample.problem === null };
     const nestedCauses = group.causes?.map((cause) =>
@@ -295,6 +298,13 @@ export function titleOf({ urn }: FoundMessage): string {
   return displayText(urn || "Not an envelope");
 }
 
+/** Renders why a message was dead-lettered, parked or is invalid, if it is any of these. */
+export function failureOf(message: FoundMessage): Html | undefined {
+  const error = message.deadLetter?.error || (isTimer(message) && message.parked) ||
+    message.problem;
+  return error ? storedFailure(error) : undefined;
+}
+
 /** Renders a message's table row, optionally with a checkbox for `selectionActions`. */
 export function messageRow(
   site: Site,
@@ -303,7 +313,6 @@ export function messageRow(
   isSelectable = false,
 ): Html {
   const { data, deadLetter, ref } = message;
-  const error = deadLetter?.error || (isTimer(message) && message.parked) || message.problem;
   const preview = data === null ? formatSize(message.body.length) : formatData(data, 160, 0).text;
   const attempts = formatCount(deadLetter?.attempts ?? message.attempts);
   const time = isTimer(message)
@@ -318,7 +327,8 @@ export function messageRow(
       <th scope="row">
         <div class="pick">${isSelectable && checkbox}<div>
         <a class="title" href="${site.link("message", { ...place, ref })}">${titleOf(message)}</a>
-        ${error && storedFailure(error)}
+        ${shortId(message.id)}
+        ${failureOf(message)}
         <p class="quiet line"><code>${preview}</code></p>
         </div></div>
       </th>
@@ -396,7 +406,7 @@ export function messageList(
   if (rows.length === 0 && isFirstPage) return emptyList(site, place, where);
   const pageLink = (name: string, after?: string, isNewestFirst = newest): Html => {
     const href = site.link("messages", { ...place, where, newest: isNewestFirst, after });
-    return html`<a class="button" href="${href}">${name}</a>`;
+    return html`<a class="button" href="${atResults(href)}">${name}</a>`;
   };
   const sortLink = place.timers
     ? undefined

@@ -18,11 +18,12 @@ import {
   errorText,
   formatCount,
   type Html,
+  shortId,
 } from "./format.ts";
 import { jobChip } from "./job_status.ts";
 import { emptyState, factList, layout, type PageOptions } from "./layout.ts";
 import { omittedFooter } from "./message.ts";
-import { isTimer, stateChip, titleOf } from "./queue.ts";
+import { failureOf, isTimer, stateChip, titleOf } from "./queue.ts";
 
 /** Maximum number of messages listed and, separately, of running handlers. Jobs have no limit. */
 const MAX_STEPS_PER_KIND = 200;
@@ -124,6 +125,7 @@ function messageStep(
       <a class="title" href="${href}" aria-current="${isCurrent ? "page" : "false"}">
         ${titleOf(message)}
       </a>
+      ${shortId(message.id)}
       <p class="quiet meta">
         ${stateChip(place, message)}<span>${displayText(message.queue)}</span>
         ${ago(message.createdAtMs, site.now())}
@@ -131,6 +133,7 @@ function messageStep(
           html`<span>due ${due(message.dueAtMs, site.now())}</span>`}
         ${isCurrent && html`<span>this message</span>`}
       </p>
+      ${failureOf(message)}
     </li>
   `;
 }
@@ -141,6 +144,7 @@ function jobStep(site: Site, job: FoundJob): Html {
   return html`
     <li class="${state === "failed" && "dead"}">
       <a class="title" href="${site.link("jobs", { id: job.id })}">Job</a>
+      ${shortId(job.id)}
       <p class="quiet meta">
         ${jobChip(job)}
         ${queue && html`<span>${displayText(queue)}</span>`}
@@ -153,10 +157,14 @@ function jobStep(site: Site, job: FoundJob): Html {
   `;
 }
 
-function handlerStep(site: Site, { urn, queue, worker, attempt, sinceMs }: FoundHandler): Html {
+function handlerStep(
+  site: Site,
+  { urn, messageId, queue, worker, attempt, sinceMs }: FoundHandler,
+): Html {
   return html`
     <li>
       <a class="title" href="${site.link("workers", { queue })}">${displayText(urn)}</a>
+      ${shortId(messageId)}
       <p class="quiet meta">
         <span class="chip inFlight">running</span><span>${displayText(queue)}</span>
         <span>in ${displayText(worker)}, attempt ${formatCount(attempt)}, started ${ago(

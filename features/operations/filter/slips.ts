@@ -30,7 +30,13 @@ export function createSlipWatcher(
 ): (message: ParsedMessage) => void {
   const slipsByCondition = conditions.map((condition) => ({
     condition,
-    slips: [findStackFrameSlips, findNestedCauseSlips, findEmptyVariableSlips, findLiteralListSlips]
+    slips: [
+      findStackFrameSlips,
+      findNestedCauseSlips,
+      findErrorClassSlips,
+      findEmptyVariableSlips,
+      findLiteralListSlips,
+    ]
       .flatMap((findSlips) => findSlips(condition, nowMs)),
   }));
   const suspectedSlips = new Set(slipsByCondition.flatMap(({ slips }) => slips));
@@ -101,6 +107,33 @@ function findNestedCauseSlips(
       `To match those lines too, write ${formatTerm(intended.term)}`,
     affects: (message) => causesIn(message.error).some(intended.test) && !hits(message),
   }];
+}
+
+/**
+ * Lists of jobs show an error as `TypeError: …`, but a dead letter stores the class in `exception`.
+ * If `error` matched the class too, a saved drop of `error~timeout` would select more.
+ */
+function findErrorClassSlips({ term, matchesIgnoringNegation: hits }: Condition): Slip[] {
+  if (term.field !== "error") return [];
+  return term.values.flatMap((value): Slip[] => {
+    const className = /^([\w.\\$]+)(?::|$)/.exec(value)?.[1];
+    if (className === undefined) return [];
+    const intended: FilterTerm = {
+      ...term,
+      field: "exception",
+      operator: "~",
+      values: [className],
+    };
+    // Other languages store a qualified name, such as `java.io.IOException`.
+    const hasClass = ({ deadLetter }: ParsedMessage): boolean =>
+      [deadLetter?.exception, deadLetter?.exception.split(/[.\\]/).at(-1)]
+        .some((name) => name?.toLowerCase() === className.toLowerCase());
+    return [{
+      warning: `${formatTerm(term)} searches the error's message, but not its class. ` +
+        `To match the class, write ${formatTerm(intended)}`,
+      affects: (message) => hasClass(message) && !hits(message),
+    }];
+  });
 }
 
 /** With an empty shell variable, `*$NAME*` becomes `**`, which matches everything. */

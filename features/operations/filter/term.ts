@@ -7,6 +7,7 @@
 
 import { isObject, ownProperty } from "../../../core/fold.ts";
 import { refuseOption } from "../../../internal/util/option_checks.ts";
+import { digestOfCause, isCauseDigest } from "../model/fingerprint.ts";
 import { messageIn, withoutFrames } from "../model/frames.ts";
 import type { ParsedMessage } from "../model/message.ts";
 import { durationOf, type FilterTerm, momentOf, parseJsonNumber } from "./fields.ts";
@@ -106,8 +107,11 @@ export function readFieldValues(
     case "due":
       return [message.stored.dueAtMs];
     case "cause":
-    case "fingerprint":
       return [message.cause];
+    case "fingerprint": {
+      const { cause } = message;
+      return term.values.some(isCauseDigest) ? [cause, digestOfCause(cause)] : [cause];
+    }
     case "trace":
       return [message.traceId];
     case "exception":

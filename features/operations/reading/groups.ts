@@ -14,6 +14,7 @@ import { withoutSecrets } from "../../../internal/util/secrets.ts";
 import { quoteIfNeeded } from "../filter/fields.ts";
 import { compileSelection } from "../filter/access.ts";
 import { requireClient } from "../model/client_of.ts";
+import { fingerprintOf } from "../model/fingerprint.ts";
 import { foldError } from "../model/fold_error.ts";
 import { causesIn } from "../model/frames.ts";
 import { explainNoMatch, type Look, LOOK_CHECKS, scan } from "./look.ts";
@@ -46,7 +47,10 @@ export interface Group {
   readonly lastAtMs: number | null;
   /** The group's first message in queue order. */
   readonly sample: FoundMessage;
-  /** A filter that selects exactly these messages. It starts with the `where` option's text. */
+  /**
+   * A filter that selects exactly these messages. It starts with the `where` option's text. If the
+   * error may quote a secret, the filter contains the error's digest instead of its text.
+   */
   readonly filter: string;
 }
 
@@ -147,7 +151,7 @@ export async function groups(
   const bySize = [...tallies.values()].sort((a, b) => b.count - a.count).map((tally): Group => {
     const { urn, reason, error } = tally;
     const groupTerms = `urn=${quoteIfNeeded(urn)} reason=${quoteIfNeeded(reason)} fingerprint=${
-      quoteIfNeeded(error)
+      quoteIfNeeded(fingerprintOf(error))
     }`;
     const { causes, ...group } = tally;
     const filter = `${baseFilter} ${groupTerms}`.trimStart();

@@ -302,21 +302,6 @@ test("an encrypted field is masked on every page, and an edit keeps it", async (
   });
 });
 
-test("an edit may change a list item that has an encrypted field, but not reorder such items", async () => {
-  const visit = new Visit();
-  // The inspector treats a long Base64 value as a ciphertext.
-  await visit.fail(1, {
-    to: ["Ada", "Bob"].map((name) => ({ name, iban: btoa(name.repeat(12)) })),
-  });
-  const edit = (...names: string[]) =>
-    visit.post("/plan?queue=orders", {
-      action: "edit",
-      text: JSON.stringify({ to: names.map((name) => ({ name, iban: "[encrypted]" })) }),
-    });
-  assert.match(visibleText(await edit("Bob", "Ada")), /data.to.0.iban contains the placeholder/);
-  assert.match(visibleText(await edit("Ada", "Robert")), /Nothing has changed yet/);
-});
-
 const LARGE_MESSAGES = [
   { what: "one long string", createData: () => ({ text: "é ".repeat(3_400_000) }) },
   { what: "a long list", createData: () => ({ list: Array(500_000).fill("some longer words") }) },

@@ -1,0 +1,31 @@
+/**
+ * Names a _cause_, a folded error, in a filter. Filters end up in links and logs, so a cause that
+ * may quote a secret is named by its digest. A wildcard in place of the secret could widen a drop.
+ *
+ * @module
+ */
+
+import { encodeUtf8 } from "../../../core/text.ts";
+import { digest } from "./message.ts";
+
+/**
+ * A login, which folding may have taken for an email address, or a value with a secret's name. This
+ * must cover all that `cli/text/secrets.ts` redacts. A needless match only costs readability.
+ */
+const MAY_QUOTE_SECRET =
+  /:\S*(?:@|<email>)|(?:pass|pwd|secret|token|key|sig)\w*(?:=|\\*["']: ?\\*["'])/i;
+
+/** Returns the value of a `fingerprint=` term that selects exactly this cause. */
+export function fingerprintOf(cause: string): string {
+  return MAY_QUOTE_SECRET.test(cause) ? digestOfCause(cause) : cause;
+}
+
+/** Returns `#` and the cause's digest. */
+export function digestOfCause(cause: string): string {
+  return `#${digest([encodeUtf8(cause)])}`;
+}
+
+/** Returns true if a term's value has the form of a digest. */
+export function isCauseDigest(value: string): boolean {
+  return /^#[0-9a-f]{16}$/.test(value);
+}

@@ -51,7 +51,7 @@ export function scheduleList(site: Site, schedules: readonly Schedule[]): Html |
       <div class="toolbar">
         <h2>${countWithNoun(schedules.length, "schedule")}</h2>
       </div>
-      <table class="rows">
+      <table class="rows schedules">
         <thead>
           <tr>
             <th>Schedule</th>

@@ -102,8 +102,10 @@ a.title:hover { color: var(--accent); text-decoration: underline; }
 .facts dt { color: var(--quiet); }
 
 .differences li + li { margin-top: 6px; }
-.differences del { color: var(--bad); text-decoration: none; }
-.differences ins { color: var(--good); text-decoration: none; }
+.differences :is(del, ins) { display: inline-block; max-width: 100%; text-decoration: none; }
+.differences strong { margin-right: 6px; }
+.differences del { color: var(--bad); }
+.differences ins { color: var(--good); }
 
 .trace { padding: 16px var(--pad) 4px; }
 .trace li { position: relative; padding: 0 0 14px 24px; }

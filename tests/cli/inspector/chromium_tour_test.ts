@@ -55,10 +55,10 @@ for (const window of WINDOWS) {
         await page.getByRole("button", { name: "Plan with this target" }).click();
         await page.getByText("The nearest name is 'shipping'").waitFor();
         await assertAccessible(page);
-        await clickAndAssertAccessible("link", "Cancel", /1 cause/);
+        await clickAndAssertAccessible("link", "Cancel", /dead letters$/);
+        assert.match(page.url(), /where=.*newest=true/);
 
         // Edit a dead letter, and send it again.
-        await clickAndAssertAccessible("link", /Unknown carrier/, /dead letters$/);
         await clickAndAssertAccessible("link", "urn:shop:shipping:book", "Exact bytes");
         await clickAndAssertAccessible("link", "Edit", "Edit and send again");
         const editor = page.getByLabel("Data");

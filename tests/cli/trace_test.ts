@@ -94,10 +94,10 @@ crewTest("a search shows a job's state, progress and error, but not its result",
   const page = await new Visit({}, memory(), options).get(`/trace?id=${failedId}&messages=true`);
   assert.match(
     visibleText(page),
-    /Job failed orders attempt 1 .* Progress: .*rows.* Error: no stock/,
+    /Job \S+ failed orders attempt 1 .* Progress: .*rows.* Error: no stock/,
   );
   const donePage = await new Visit({}, memory(), options).get(`/trace?id=${doneId}&messages=true`);
-  assert.match(visibleText(donePage), /Job done orders/);
+  assert.match(visibleText(donePage), /Job \S+ done orders/);
   assert.doesNotMatch(donePage.text, /a secret/);
   const mailOnly = new Visit({ queues: ["mail"] }, memory(), options);
   assert.match(visibleText(await mailOnly.get(`/trace?id=${failedId}`)), /Nothing found/);

@@ -200,6 +200,7 @@ export class BabelQueue implements AsyncDisposable {
       handleInside: (outerMiddleware, message, handler, handleOptions) =>
         this.#addHandler(message, handler, handleOptions, false, outerMiddleware),
       beforeEnd: (listener) => void (this.#handlerRunner.beforeEnd = listener),
+      plugins: () => this.#handlerRunner.plugins,
       definedQueues: () => this.#router.queuesOfDefinitions,
       summary: () => ({
         ...summarizeQueues(this.#router.routes, this.#schedules.values(), queue, sourceOf),

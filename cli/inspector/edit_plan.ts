@@ -4,14 +4,17 @@
  * @module
  */
 
-import type { JsonObject } from "@bq/core";
+import type { BabelQueue, JsonObject } from "@bq/core";
 import {
   type EditOptions,
   type Plan,
   planEdit,
   type PlanRedriveOptions,
 } from "@bq/core/operations";
+import { messageOf } from "@bq/core/transport";
 import { assertNoClearText } from "../files/clear_text.ts";
+import { Application } from "../setup/application.ts";
+import { cipherOf } from "../setup/encrypted_numbers.ts";
 import { parseEdit } from "./changes.ts";
 import { Differences } from "./differences.ts";
 import type { Site } from "./site.ts";
@@ -36,8 +39,28 @@ export async function planMaskedEdit(
     if (isPlanning) differences.add(shown, edited);
     return result;
   };
-  const check = (urn: string, data: JsonObject): unknown => site.options.check?.(urn, data);
+  const check = async (urn: string, data: JsonObject): Promise<unknown> => {
+    await assertMarkedFieldsEncrypted(site.bq, urn, data);
+    return await site.options.check?.(urn, data);
+  };
   const plan = await planEdit(site.bq, queue, { ...options, change, check });
   isPlanning = false;
   return { plan, change: differenceList(differences) };
+}
+
+/** Throws if one of the client's own `gdpr` plugins marks a field that is not encrypted. */
+async function assertMarkedFieldsEncrypted(
+  bq: BabelQueue,
+  urn: string,
+  data: JsonObject,
+): Promise<void> {
+  for (const plugin of bq.internals.plugins()) {
+    if (cipherOf(plugin) === undefined || plugin.active?.() === false) continue;
+    try {
+      await new Application([plugin], []).checkStored(urn, data);
+    } catch (cause) {
+      const why = "each marked field must stay encrypted, and the inspector cannot encrypt";
+      throw new Error(`${why} a new value. ${messageOf(cause)}`, { cause });
+    }
+  }
 }

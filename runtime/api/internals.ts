@@ -10,7 +10,7 @@ import type { PublishResult } from "../../core/errors.ts";
 import type { BodyLimits } from "../../core/limits.ts";
 import type { Outgoing, Transport } from "../../transports/kit/transport.ts";
 import type { Handler } from "./context.ts";
-import type { Middleware } from "./plugin.ts";
+import type { Middleware, Plugin } from "./plugin.ts";
 import type { HandleOptions } from "./router.ts";
 import type { BabelQueueEvent } from "./events.ts";
 import type { MessageDefinition } from "./message.ts";
@@ -77,6 +77,8 @@ export interface ClientInternals {
       isDeleted?: boolean,
     ) => Promise<unknown> | undefined,
   ): void;
+  /** Returns the plugins that `use` has added, in order. */
+  plugins(): readonly Plugin[];
   /** Returns the queues named by the message definitions that have handlers. */
   definedQueues(): readonly string[];
   /** Returns what `runWorker` and the NestJS module need to know before they start a worker. */

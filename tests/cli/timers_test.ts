@@ -344,12 +344,12 @@ crewTest("timers list and the inspector show a schedule with its next run", asyn
       assert.match(text, /1 schedule .* nightly .* 2100-01-01 00:00:00 UTC/, `${path}: ${text}`);
     }
 
-    // Dropping the timer of the next run causes a warning, and does not remove the schedule.
+    // A drop leaves the timer of the next run, and the schedule.
     assert.match(
       assertExitCode(await crew.bq("timers drop orders -y")).stderr,
-      /a schedule's next tick/,
+      /leaves the next tick of each schedule \('nightly'\)/,
     );
-    assert.deepEqual((await listTimers(crew)).map(({ name }) => name), ["nightly"]);
+    assert.equal((await listTimers(crew)).length, 2);
   } finally {
     await visit.bq.close();
   }

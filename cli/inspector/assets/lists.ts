@@ -147,6 +147,7 @@ a.title:hover { color: var(--accent); text-decoration: underline; }
   .urns.rows :is(th, td) { padding-block: 0; }
   .urns tbody th, .messages tbody th, .workers tbody th { grid-column: 1 / -1; }
   .jobs tbody :is(th, td:first-of-type), .jobs.parts td { grid-column: 1 / -1; }
+  .schedules tbody :is(th, td) { grid-column: 1 / -1; }
   .messages td:nth-child(2) { grid-column: span 2; }
   .cause { flex-wrap: wrap; align-items: start; column-gap: 14px; }
   .share { min-width: 56px; }

@@ -6,8 +6,10 @@
  * @level short
  */
 
+import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
+import { mapProvider } from "@bq/core/schema";
 import assert from "node:assert/strict";
-import { type Answer, DEAD_LETTER_QUEUE, linkTo, test, visibleText, Visit } from "./site.ts";
+import { type Answer, DEAD_LETTER_QUEUE, linkTo, test, URN, visibleText, Visit } from "./site.ts";
 
 /** The inspector treats a long Base64 value as a ciphertext. */
 const ADA = { name: "Ada", iban: btoa("Ada".repeat(12)), qty: 1 };
@@ -148,3 +150,20 @@ test("the plan of a patch counts the messages that it changes and leaves unchang
   assert.match(visibleText(await patch(visit, { shop: 9 })), /in 5 messages, whose values differ/);
   assert.match(visibleText(await patch(visit, {})), /This edit changes no field/);
 });
+
+for (const acceptClear of [false, true]) {
+  test(`with acceptClear ${acceptClear}, an edit cannot add a field that the client's plugin marks`, async () => {
+    const mark = { "x-gdpr-sensitive": true };
+    const properties = { phone: mark, to: { items: { properties: { email: mark } } } };
+    const schemas = mapProvider({ [URN]: { properties } });
+    const visit = new Visit();
+    visit.bq.use(gdpr({ schemas, cipher: new AesGcmCipher(new Uint8Array(32)), acceptClear }));
+    await visit.fail(1, { to: [] });
+    assert.match(visibleText(await patch(visit, { phone: "030" })), /must stay encrypted.*phone/);
+    assert.match(
+      visibleText(await edit(visit, ({ to }) => to.push({ email: "ada@example.com" }))),
+      /must stay encrypted.*email/,
+    );
+    assert.match(visibleText(await patch(visit, { shop: 9 })), /Nothing has changed yet/);
+  });
+}

@@ -22,6 +22,7 @@ import {
   isBytes,
   messageOf,
   Refusals,
+  sleep,
   SupervisedConnection,
   type TransportContext,
 } from "@bq/core/transport";
@@ -85,6 +86,8 @@ export class BrokerConnection {
   /** The connection that `close` is closing gracefully, so `#supervisor` must not destroy it. */
   #closingConnection: OpenConnection | undefined;
   #openSessions: Set<AmqpSession> = new Set();
+  /** Aborts when a dialled connection closes, so that no timer of `endSession` outlives it. */
+  readonly #sessionsClosed: AbortController = new AbortController();
   /** Why the connection is down. Cleared when it comes up. */
   #downError: ConnectionError | undefined;
   #hasEverBeenUp = false;
@@ -278,7 +281,7 @@ export class BrokerConnection {
    * the broker no longer knows.
    */
   endSession(session: AmqpSession): void {
-    void this.#context.clock.sleep(0).then(() => {
+    void sleep(this.#context.clock, 0, this.#sessionsClosed.signal).then(() => {
       const wasOpen = this.#openSessions.delete(session);
       if (wasOpen) session.close();
     });
@@ -297,6 +300,7 @@ export class BrokerConnection {
     // of a dialled connection close with that connection.
     if (this.#dialler === undefined) return;
     this.#openSessions.clear();
+    this.#sessionsClosed.abort();
     if (current !== undefined) await closeGracefully(current, signal);
   }
 

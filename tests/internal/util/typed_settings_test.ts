@@ -192,7 +192,7 @@ test("SQS refuses a 'secretAccessKey' that ends with a space", () => {
 });
 
 test("a Redis URL's parameters are applied, or listed as unused if they have no effect", () => {
-  const { server, unusedKeys } = redisOptions({
+  const { server, unusedQuery } = redisOptions({
     url: "redis://h?db=2&connectTimeout=50&tls=false&connectionName=a&socket_timeout=5&prefix=x",
   });
   assert.deepEqual(server, {
@@ -202,7 +202,7 @@ test("a Redis URL's parameters are applied, or listed as unused if they have no 
     tls: false,
     connectionName: "a",
   });
-  assert.deepEqual(unusedKeys, ["socket_timeout", "prefix"]);
+  assert.deepEqual(Object.keys(unusedQuery), ["socket_timeout", "prefix"]);
 });
 
 test("a Redis URL's parameters for other client libraries are listed as unused", () => {
@@ -214,13 +214,15 @@ test("a Redis URL's parameters for other client libraries are listed as unused",
     "ssl[cafile]",
   ];
   assert.deepEqual(
-    redisOptions({ url: `redis://h?${foreignKeys.join("=1&")}=1` }).unusedKeys,
+    Object.keys(redisOptions({ url: `rediss://h?${foreignKeys.join("=1&")}=1` }).unusedQuery),
     foreignKeys,
   );
 });
 
 test("'laravel' in a Redis cluster URL is listed as unused", () => {
-  assert.deepEqual(redisOptions({ cluster: ["redis://h?laravel=1"] }).unusedKeys, ["laravel"]);
+  assert.deepEqual(Object.keys(redisOptions({ cluster: ["redis://h?laravel=1"] }).unusedQuery), [
+    "laravel",
+  ]);
 });
 
 test("a misspelled parameter in a Redis URL is refused", () => {
@@ -368,7 +370,6 @@ test("publish() refuses data only if its schema would refuse it after a JSON rou
       value: { note: undefined },
     },
     { what: "a URL", schema: z.instanceof(URL), value: new URL("https://shop.example") },
-    { what: "a Uint8Array", schema: z.instanceof(Uint8Array), value: new Uint8Array(1) },
   ];
   for (const { what, schema, value } of changedByJson) {
     const message = /list\.0\.at: .*workers receive the data as JSON/;

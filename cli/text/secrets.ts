@@ -113,6 +113,13 @@ const QUERY_SECRET = /([?&](?:key|pass)=)[^\s&;'"]+/gi;
  */
 const JSON_SECRET =
   /((?:password|passwd|secret|token|api[-_]?key)(\\*)": ?\2")(?!\2")\S+?(?=(?<!\\)\2")/gi;
+/**
+ * A value whose name was lost when errors were grouped. A name with a digit, such as `S3_SECRET`,
+ * becomes `<id>`. A value that is only a placeholder stays visible.
+ */
+const VALUE_OF_FOLDED_NAME = /(<id>=)(?!<\w+>(?![^\s&;,'"]))[^\s&;'"]+/g;
+/** A login that grouping has cut off before its `@`. `<n>` after the colon is a port. */
+const TRUNCATED_LOGIN = /(:\/\/)[^\s/:]*:(?!<n>[/…])[^\s/@]+(?=…$)/;
 
 /** Shorter secrets are not masked by value, because they would also match inside ordinary words. */
 const MIN_SECRET_LENGTH = 6;
@@ -143,7 +150,9 @@ export function redact(text: string, secrets: Iterable<string> = []): string {
   return text.split(JSON_MEMBER_BOUNDARY).map(maskLogins).join("")
     .replace(NAMED_SECRET, "$1***")
     .replace(QUERY_SECRET, "$1***")
-    .replace(JSON_SECRET, "$1***");
+    .replace(JSON_SECRET, "$1***")
+    .replace(VALUE_OF_FOLDED_NAME, "$1***")
+    .replace(TRUNCATED_LOGIN, "$1***");
 }
 
 function maskLogins(text: string): string {

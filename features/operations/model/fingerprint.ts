@@ -9,11 +9,12 @@ import { encodeUtf8 } from "../../../core/text.ts";
 import { digest } from "./message.ts";
 
 /**
- * A login, which folding may have taken for an email address, or a value with a secret's name. This
- * must cover all that `cli/text/secrets.ts` redacts. A needless match only costs readability.
+ * A login, which folding may have cut off or taken for an email address, or a value whose name is a
+ * secret's or was folded. This must cover all that `cli/text/secrets.ts` redacts. A needless match
+ * only costs readability.
  */
 const MAY_QUOTE_SECRET =
-  /:\S*(?:@|<email>)|(?:pass|pwd|secret|token|key|sig)\w*(?:=|\\*["']: ?\\*["'])/i;
+  /:\S*(?:@|<email>)|:\/\/\S*:\S+…$|<id>=|(?:pass|pwd|secret|token|key|sig)\w*(?:=|\\*["']: ?\\*["'])/i;
 
 /** Returns the value of a `fingerprint=` term that selects exactly this cause. */
 export function fingerprintOf(cause: string): string {

@@ -7,12 +7,13 @@
 
 import { messageOf, readJsonFile, readTextFile } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import { createReadStream } from "node:fs";
-import { mkdtemp, rm, stat, writeFile } from "node:fs/promises";
+import { mkdtemp, open, rm, stat, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { codeOf } from "../terminal/exit.ts";
 import type { Io } from "../terminal/io.ts";
+
+const CHUNK_BYTES = 65_536;
 
 const REASONS_BY_CODE: Readonly<Record<string, string>> = {
   ENOENT: "there is no such file or folder",
@@ -36,7 +37,7 @@ export function readErrorThrower(path: string): (why: string) => never {
 /** Reads a file in chunks. Throws if Ctrl-C has cut standard input short. */
 export async function* chunksOf(io: Io, path: string): AsyncGenerator<Uint8Array> {
   try {
-    if (path !== "-") return yield* createReadStream(resolve(io.cwd, path));
+    if (path !== "-") return yield* fileChunks(resolve(io.cwd, path));
     const input = io.stdin[Symbol.asyncIterator]();
     while (true) {
       const chunk = await nextChunk(input, io.signal);
@@ -47,6 +48,25 @@ export async function* chunksOf(io: Io, path: string): AsyncGenerator<Uint8Array
     readErrorThrower(path)(reasonOf(error));
   }
   io.signal.throwIfAborted();
+}
+
+/** Does not read ahead as a stream does, so no read is left pending if the caller stops early. */
+async function* fileChunks(path: string): AsyncGenerator<Uint8Array> {
+  const file = await open(path);
+  try {
+    while (true) {
+      const { buffer, bytesRead } = await file.read(
+        Buffer.alloc(CHUNK_BYTES),
+        0,
+        CHUNK_BYTES,
+        null,
+      );
+      if (bytesRead === 0) return;
+      yield buffer.subarray(0, bytesRead);
+    }
+  } finally {
+    await file.close();
+  }
 }
 
 /** Returns the next chunk, or undefined at the end of the input or as soon as `signal` aborts. */

@@ -40,25 +40,30 @@ export interface TimerExceptions {
 
 /** A warning names at most this many jobs or schedules. */
 const MAX_NAMES = 3;
+const UNREADABLE_JOBS = "The jobs' records could not be read, so this plan may start parent jobs " +
+  "before their parts have finished. Check that the companion's user may read them, and plan again.";
 
 /** Creates the exceptions of a plan that sends timers early. */
 export function waitingParents(bq: BabelQueue, where: Where | undefined): TimerExceptions {
   const isNamed = namesMessages(where);
   const parentIds = new Set<string>();
+  const readWarnings = new Set<string>();
   return {
     async filter(matches): Promise<readonly Match[]> {
       // A parent's timer is due at its deadline, after which it no longer waits.
       const isEarly = ({ timer }: Match): boolean =>
         !timer.isTick && timer.dueAtMs > bq.internals.clock.now();
-      const jobs = await findJobsById(bq, matches.filter(isEarly).map(({ message }) => message.id));
+      const ids = matches.filter(isEarly).map(({ message }) => message.id);
+      const jobs = await findJobsById(bq, ids, () => readWarnings.add(UNREADABLE_JOBS));
       for (const { id, state, parts } of jobs) {
         if (state === "waiting" && parts && parts.ended < parts.total) parentIds.add(id);
       }
       return isNamed ? matches : matches.filter(({ message }) => !parentIds.has(message.id));
     },
     warnings(): string[] {
-      if (parentIds.size === 0) return [];
+      if (parentIds.size === 0) return [...readWarnings];
       return [
+        ...readWarnings,
         isNamed
           ? `This plan starts parent jobs before their parts have finished (${
             listOf(parentIds)

@@ -40,10 +40,13 @@ export function isInQueues(
  * Returns the unexpired jobs with these ids. The result is empty if the store's `find` rejects.
  * Credentials created only for searching timers may not be allowed to read jobs, so the error is
  * caught inside `calls.call`, where it does not count as a companion outage.
+ *
+ * @param onUnreadable Called after such an error.
  */
 export async function findJobsById(
   bq: BabelQueue,
   requestedIds: readonly string[],
+  onUnreadable?: () => void,
 ): Promise<FoundJob[]> {
   const { calls, names, host: { clock } } = await linkOf(bq);
   const ids = requestedIds.filter((id) => id.length <= MAX_ID_LENGTH);
@@ -51,7 +54,10 @@ export async function findJobsById(
   const storedEntries = await calls.call(
     "read jobs",
     (store, signal) =>
-      store.find(ids.map((id) => recordIdOf(names.jobs, id)), signal).catch(() => []),
+      store.find(ids.map((id) => recordIdOf(names.jobs, id)), signal).catch(() => {
+        onUnreadable?.();
+        return [];
+      }),
   );
   return storedEntries.flatMap((entry, index) => {
     const record = entry && decodeRecord(entry.data);

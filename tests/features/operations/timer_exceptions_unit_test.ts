@@ -10,6 +10,7 @@
 import assert from "node:assert/strict";
 import { EnvelopeCodec } from "@bq/core";
 import { planDropTimers, planImport, planSendTimers } from "@bq/core/operations";
+import { linkOf } from "../../../features/companion/admin.ts";
 import { test } from "../../fixtures/harness.ts";
 import { HOUR, JOB, withJobs } from "../jobs/fixture.ts";
 
@@ -33,6 +34,17 @@ for (
       assert.equal((await plan.apply()).done, 1);
     }));
 }
+
+test("a plan that cannot read the jobs warns that it may start parents", () =>
+  withJobs({}, async ({ bq, jobs }) => {
+    await jobs.publish(JOB, {}, { ...PARENT, deadlineMs: HOUR });
+    const { calls } = await linkOf(bq);
+    const store = await calls.call("read jobs", (store) => Promise.resolve(store));
+    store.find = () => Promise.reject(new Error("permission denied"));
+    const plan = await planSendTimers(bq, "default");
+    assert.equal(plan.count, 1);
+    assert.match(plan.warnings.join(), /may start parent jobs/);
+  }));
 
 test("a parent whose deadline has passed is sent like any timer", () =>
   withJobs({}, async ({ bq, jobs, clock }) => {

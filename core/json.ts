@@ -10,6 +10,7 @@ import { BabelQueueError } from "./errors.ts";
 import { MAX_NESTING } from "./contract.ts";
 import { isObject } from "./fold.ts";
 import { type Fault, PORTABLE_NESTING } from "./portable.ts";
+import { bigintReplacer, withRawBigints } from "./raw_bigints.ts";
 import { nestsTooDeep } from "./scan.ts";
 import { messageOf, orUndefined } from "./thrown.ts";
 import {
@@ -21,11 +22,6 @@ import {
 } from "./writable.ts";
 
 export { escapePointerKey };
-
-/** Declares `JSON.rawJSON`, which the standard type definitions do not include yet. */
-interface RawJsonApi {
-  rawJSON(text: string): unknown;
-}
 
 /**
  * Writes a value as compact JSON. A `bigint` becomes an integer literal.
@@ -47,7 +43,8 @@ export function toJson(
   try {
     text = JSON.stringify(value);
   } catch (cause) {
-    return checkNesting(retryWithBigints(value, pointer, cause), pointer, onFault);
+    return writePlainBigints(value, pointer) ??
+      checkNesting(retryWithBigints(value, pointer, cause), pointer, onFault);
   }
   if (text === undefined) return text;
   if (orUndefined(() => isClearlyWritable(value, "", levelsAround(pointer)))) return text;
@@ -65,7 +62,8 @@ export function envelopeToJson(envelope: object): string {
   try {
     text = JSON.stringify(envelope);
   } catch (cause) {
-    return checkNesting(retryWithBigints(envelope, "", cause), "");
+    return writePlainBigints(envelope, "") ??
+      checkNesting(retryWithBigints(envelope, "", cause), "");
   }
   if (text === undefined) return "{}";
   // `JSON.stringify` writes `null` for a non-finite number and for an unsupported array element,
@@ -110,6 +108,15 @@ export function assertStorable(value: unknown, pointer: string): void {
   }
 }
 
+/** The fast path for ordinary data that holds a `bigint`. Returns undefined if doubt remains. */
+function writePlainBigints(value: unknown, pointer: string): string | undefined {
+  return orUndefined(() => {
+    const depth = levelsAround(pointer);
+    const raw = withRawBigints(value, depth);
+    return raw !== value && isClearlyWritable(raw, "", depth) ? JSON.stringify(raw) : undefined;
+  });
+}
+
 /** Writes a value for which `JSON.stringify` threw `cause`, if a `bigint` is its only problem. */
 function retryWithBigints(value: unknown, pointer: string, cause: unknown): string {
   if (!checkReadableValues(value, pointer)) throw createEncodeError(pointer, cause);
@@ -131,10 +138,6 @@ function checkReadableValues(value: unknown, pointer: string): boolean {
     if (error instanceof BabelQueueError) throw error;
     return false;
   }
-}
-
-function bigintReplacer(_key: string, value: unknown): unknown {
-  return typeof value === "bigint" ? (JSON as unknown as RawJsonApi).rawJSON(String(value)) : value;
 }
 
 /** Returns the number of objects that enclose the location of a pointer. */

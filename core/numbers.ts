@@ -11,6 +11,7 @@
  */
 
 import { endOfString } from "./scan.ts";
+import { orUndefined } from "./thrown.ts";
 
 /**
  * Matches the start of an exponent that may have three digits. Without such an exponent, only a
@@ -33,21 +34,22 @@ const NINE = 0x39;
 const UPPER_E = 0x45;
 const LOWER_E = 0x65;
 
-type LiteralPredicate = (literal: string) => boolean;
+/** Tests a number literal, which begins at the position `start` of its text. */
+type LiteralPredicate = (literal: string, start: number) => boolean;
 
-const isInfinite: LiteralPredicate = (literal) => Math.abs(Number(literal)) === Infinity;
+const isInfinite = (literal: string): boolean => Math.abs(Number(literal)) === Infinity;
 
-const isLongInteger: LiteralPredicate = (literal) =>
+const isLongInteger = (literal: string): boolean =>
   Math.abs(Number(literal)) > Number.MAX_SAFE_INTEGER && /^-?[0-9]+$/.test(literal);
 
 /** Returns true when a JSON text contains a number that is not a finite double. */
 export function overflows(text: string): boolean {
-  return mayOverflow(text) && someNumberLiteral(text, isInfinite);
+  return mayOverflow(text) && someLargeLiteral(text, isInfinite);
 }
 
 /** Returns true when a JSON text contains an integer beyond 2^53. */
 export function holdsLongInteger(text: string): boolean {
-  return someNumberLiteral(text, isLongInteger);
+  return someLargeLiteral(text, isLongInteger);
 }
 
 /** Quick test for a number that overflows. It has false positives, but no false negatives. */
@@ -109,8 +111,11 @@ function hasLongIntegerRun(length: number, codeAt: (index: number) => number | u
   return false;
 }
 
-/** Returns true if any number literal in a JSON text satisfies the predicate. Skips strings. */
-function someNumberLiteral(text: string, predicate: LiteralPredicate): boolean {
+/**
+ * Returns true if any number literal in a JSON text satisfies the predicate. Skips strings, and
+ * literals that cannot reach 2^53 because they are short and have no exponent.
+ */
+function someLargeLiteral(text: string, predicate: LiteralPredicate): boolean {
   for (let index = 0; index < text.length; index++) {
     const code = text.charCodeAt(index);
     if (code === QUOTE) {
@@ -119,8 +124,12 @@ function someNumberLiteral(text: string, predicate: LiteralPredicate): boolean {
       if (index < 0) return false;
     } else if (code === MINUS || isDigit(code)) {
       const start = index;
-      while (isNumberChar(text.charCodeAt(index))) index++;
-      if (predicate(text.slice(start, index))) return true;
+      let hasExponent = false;
+      for (let next = code; isNumberChar(next); next = text.charCodeAt(++index)) {
+        hasExponent ||= next === LOWER_E || next === UPPER_E;
+      }
+      const mayBeLarge = hasExponent || index - start >= LONG_INTEGER_DIGITS;
+      if (mayBeLarge && predicate(text.slice(start, index), start)) return true;
       index--;
     }
   }
@@ -154,26 +163,82 @@ function isDelimiter(code: number | undefined): boolean {
   }
 }
 
-/** The third argument of a `JSON.parse` reviver. `source` is the value's original text. */
-interface ReviverContext {
-  readonly source?: string;
-}
+/** The stand-in for a text's first large number. Doubles of this size are 2 apart. */
+const FIRST_STAND_IN = 2 ** 53;
+
+const JSON_NUMBER_PATTERN = /^-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?$/;
 
 /**
  * Parses JSON text, and returns integers beyond 2^53 as `bigint`.
+ *
+ * A reviver would slow down every value. Instead, each number beyond 2^53 is replaced in the text
+ * with a _stand-in_, which encodes its index in a list of values. That includes floats such as
+ * `1e21`, so every parsed number of that size is a stand-in.
  *
  * @param onlyIfLossy If true, an integer stays a `number` if it would be written back with the
  *   same digits.
  */
 export function parseExactly(text: string, onlyIfLossy: boolean = false): unknown {
-  const revive = (_key: string, value: unknown, context?: ReviverContext): unknown => {
-    if (typeof value !== "number" || Math.abs(value) <= Number.MAX_SAFE_INTEGER) return value;
-    // An overflowing number makes the body invalid anyway, and building a `bigint` from millions
-    // of digits is slow.
-    if (!Number.isFinite(value)) return value;
-    const source = context?.source;
-    if (onlyIfLossy && source === String(value)) return value;
-    return source !== undefined && /^-?[0-9]+$/.test(source) ? BigInt(source) : value;
+  const values: (number | bigint)[] = [];
+  let rewritten = "";
+  let copiedLength = 0;
+  someLargeLiteral(text, (literal, start) => {
+    const rounded = Number(literal);
+    // A malformed literal stays in the text, so that the parse fails.
+    if (Math.abs(rounded) >= FIRST_STAND_IN && JSON_NUMBER_PATTERN.test(literal)) {
+      rewritten += text.slice(copiedLength, start) + (FIRST_STAND_IN + 2 * values.length);
+      copiedLength = start + literal.length;
+      // An overflowing number makes the body invalid anyway, and building a `bigint` from millions
+      // of digits is slow.
+      const staysNumber = !Number.isFinite(rounded) || !isLongInteger(literal) ||
+        (onlyIfLossy && literal === String(rounded));
+      values.push(staysNumber ? rounded : BigInt(literal));
+    }
+    return false;
+  });
+  if (values.length === 0) return JSON.parse(text);
+  const holder = [orUndefined(() => JSON.parse(rewritten + text.slice(copiedLength)))];
+  // The text is not JSON. Parse the original, so that the error quotes no stand-in.
+  if (holder[0] === undefined) return JSON.parse(text);
+  replaceNumbers(
+    holder,
+    (number) => number < FIRST_STAND_IN ? undefined : values[(Number(number) - FIRST_STAND_IN) / 2],
+    values.length,
+  );
+  return holder[0];
+}
+
+/**
+ * Replaces numbers and `bigint`s inside parsed JSON, in place. It visits the outer levels first,
+ * because that is where ids usually are.
+ *
+ * @param replace Returns the new value, or undefined to keep the old one.
+ * @param maxCount The walk stops once it has made this many replacements.
+ */
+export function replaceNumbers(
+  root: object,
+  replace: (value: number | bigint) => number | bigint | undefined,
+  maxCount: number = Infinity,
+): void {
+  const parents = [root as Record<string | number, unknown>];
+  let count = 0;
+  const visit = (parent: Record<string | number, unknown>, key: string | number): void => {
+    const value = parent[key];
+    if (typeof value === "object") {
+      if (value !== null) parents.push(value as Record<string, unknown>);
+    } else if (typeof value === "number" || typeof value === "bigint") {
+      const replacement = replace(value);
+      if (replacement === undefined) return;
+      parent[key] = replacement;
+      count++;
+    }
   };
-  return JSON.parse(text, revive as Parameters<typeof JSON.parse>[1]);
+  for (let next = 0; next < parents.length && count < maxCount; next++) {
+    const parent = parents[next]!;
+    if (Array.isArray(parent)) {
+      for (let index = 0; index < parent.length; index++) visit(parent, index);
+    } else {
+      for (const key of Object.keys(parent)) visit(parent, key);
+    }
+  }
 }

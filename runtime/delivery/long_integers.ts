@@ -9,6 +9,7 @@
  */
 
 import { SOURCE_LANG } from "../../core/contract.ts";
+import { replaceNumbers } from "../../core/numbers.ts";
 import { validateBody, type Validation } from "../../core/reading.ts";
 
 /**
@@ -29,13 +30,11 @@ export function readForHandler(
 }
 
 /** Replaces, in place, each `bigint` of parsed JSON with a number if that prints alike. */
-function restoreNumbers(parent: object | null): void {
-  for (const [key, value] of Object.entries(parent ?? {})) {
-    if (typeof value === "object") restoreNumbers(value);
-    else if (typeof value === "bigint" && printsAlike(value)) {
-      (parent as Record<string, unknown>)[key] = Number(value);
-    }
-  }
+function restoreNumbers(data: object | null): void {
+  replaceNumbers(
+    data ?? {},
+    (value) => typeof value === "bigint" && printsAlike(value) ? Number(value) : undefined,
+  );
 }
 
 /** Returns true if the nearest number is written with the same digits as `integer`. */

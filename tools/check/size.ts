@@ -23,9 +23,9 @@ const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts"
 /** Each budget is about 5 % above the size, so that an ordinary fix need not raise it. */
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
   ["codec", 'export * from "../core/mod.ts";', 14.2],
-  ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 24.6],
-  ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 16.4],
-  ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 21.2],
+  ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 26.2],
+  ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.3],
+  ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.4],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 35.6],
   ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 89.5],
   ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 87],

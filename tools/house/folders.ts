@@ -91,6 +91,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "make.ts",
     "numbers.ts",
     "once.ts",
+    "parsed_copy.ts",
     "pieces.ts",
     "poison.ts",
     "portable.ts",

@@ -53,46 +53,85 @@ type ViolationReason =
  * ```
  */
 export function validateSchema(schema: JsonSchema, value: unknown, path = ""): string | null {
+  const found = findViolation(schema, value);
+  if (found === null) return null;
+  const fullPath = found.steps.reduceRight<string>(appendStep, path);
+  return `${fullPath === "" ? "<root>" : fullPath}: ${found.reason}`;
+}
+
+/** A violation. Its path is collected as the search returns, so valid data pays nothing for it. */
+interface Violation {
+  readonly reason: ViolationReason;
+  /** The names and indexes that lead to the value, innermost first. */
+  readonly steps: (string | number)[];
+}
+
+function findViolation(schema: JsonSchema, value: unknown): Violation | null {
   // The order is fixed: `const`, `enum`, `type`, then the type's own keywords. Contract: C279.
   if (Object.hasOwn(schema, "const") && !deepEqual(schema["const"], value)) {
-    return violation(path, "wrong_const");
+    return violation("wrong_const");
   }
-  const enumValues = schema["enum"];
-  if (Array.isArray(enumValues) && !enumValues.some((item) => deepEqual(item, value))) {
-    return violation(path, "not_in_enum");
+  const { enum: enumValues, type } = schema;
+  if (Array.isArray(enumValues) && !isInEnum(enumValues, value)) return violation("not_in_enum");
+  if (type === undefined) return null;
+  if (Array.isArray(type) ? !hasAnyType(value, type) : !hasType(value, type)) {
+    const types = typesOf(schema);
+    if (types.length === 0) return null;
+    return violation(types.length === 1 ? TYPE_REASONS[types[0]!] : "not_in_types");
   }
-  const types = typesOf(schema);
-  if (types.length === 0) return null;
-  if (!types.some((name) => TYPES[name].matches(value))) {
-    return violation(path, types.length === 1 ? TYPES[types[0]!].reason : "not_in_types");
-  }
-  if (typeof value === "string") return validateString(schema, value, path);
-  if (isNumeric(value)) return validateNumber(schema, value, path);
-  if (Array.isArray(value)) return validateArray(schema, value, path);
-  return isObject(value) ? validateObject(schema, value, path) : null;
+  if (typeof value === "string") return validateString(schema, value);
+  if (isNumeric(value)) return validateNumber(schema, value);
+  if (Array.isArray(value)) return validateArray(schema, value);
+  return isObject(value) ? validateObject(schema, value) : null;
+}
+
+function isInEnum(enumValues: readonly unknown[], value: unknown): boolean {
+  if (typeof value === "string") return enumValues.includes(value);
+  return enumValues.some((item) => deepEqual(item, value));
 }
 
 /** A valid value of the `type` keyword. */
 export type TypeName = "object" | "array" | "string" | "integer" | "number" | "boolean" | "null";
 
-/** For each type, its test and the reason to report if a value fails the test. */
-export const TYPES: Readonly<
-  Record<TypeName, { matches(value: unknown): boolean; readonly reason: ViolationReason }>
-> = {
-  object: { matches: isObject, reason: "not_an_object" },
-  array: { matches: Array.isArray, reason: "not_an_array" },
-  string: { matches: (value) => typeof value === "string", reason: "not_a_string" },
-  integer: {
-    matches: (value) => typeof value === "bigint" || Number.isInteger(value),
-    reason: "not_an_integer",
-  },
-  number: { matches: isNumeric, reason: "not_a_number" },
-  boolean: { matches: (value) => typeof value === "boolean", reason: "not_a_boolean" },
-  null: { matches: (value) => value === null, reason: "not_null" },
+/** For each type, the reason to report if a value is not of that type. */
+export const TYPE_REASONS: Readonly<Record<TypeName, ViolationReason>> = {
+  object: "not_an_object",
+  array: "not_an_array",
+  string: "not_a_string",
+  integer: "not_an_integer",
+  number: "not_a_number",
+  boolean: "not_a_boolean",
+  null: "not_null",
 };
 
+/** Returns true if a value is of the named type. An unknown name matches nothing. */
+function hasType(value: unknown, name: unknown): boolean {
+  switch (name) {
+    case "string":
+      return typeof value === "string";
+    case "object":
+      return isObject(value);
+    case "integer":
+      return typeof value === "bigint" || Number.isInteger(value);
+    case "number":
+      return isNumeric(value);
+    case "array":
+      return Array.isArray(value);
+    case "boolean":
+      return typeof value === "boolean";
+    case "null":
+      return value === null;
+    default:
+      return false;
+  }
+}
+
+function hasAnyType(value: unknown, names: readonly unknown[]): boolean {
+  return names.some((name) => hasType(value, name));
+}
+
 export function isTypeName(name: unknown): name is TypeName {
-  return typeof name === "string" && Object.hasOwn(TYPES, name);
+  return typeof name === "string" && Object.hasOwn(TYPE_REASONS, name);
 }
 
 /** Returns a schema's allowed types, skipping unknown names. An empty list allows any type. */
@@ -107,60 +146,58 @@ export function typesOf({ type }: JsonSchema): readonly TypeName[] {
 function validateObject(
   schema: JsonSchema,
   value: Readonly<Record<string, unknown>>,
-  path: string,
-): string | null {
+): Violation | null {
   const required = Array.isArray(schema["required"]) ? schema["required"] : [];
   for (const name of required) {
     if (typeof name === "string" && !Object.hasOwn(value, name)) {
-      return violation(memberPath(path, name), "missing_required");
+      return within(name, violation("missing_required"));
     }
   }
   const properties = isObject(schema["properties"]) ? schema["properties"] : {};
   const forbidsAdditional = schema["additionalProperties"] === false;
-  for (const [name, fieldValue] of Object.entries(value)) {
+  // Engines optimize this form of loop and test, which makes no list of the names.
+  for (const name in value) {
+    if (!Object.prototype.hasOwnProperty.call(value, name)) continue;
+    const fieldValue = value[name];
     // Encoding omits an undefined field, so an optional one counts as absent.
     if (fieldValue === undefined && !required.includes(name)) continue;
     if (!Object.hasOwn(properties, name)) {
-      if (forbidsAdditional) return violation(memberPath(path, name), "additional_not_allowed");
+      if (forbidsAdditional) return within(name, violation("additional_not_allowed"));
       continue;
     }
     const fieldSchema = properties[name];
-    const fieldViolation = isObject(fieldSchema)
-      ? validateSchema(fieldSchema, fieldValue, memberPath(path, name))
-      : null;
-    if (fieldViolation !== null) return fieldViolation;
+    const found = isObject(fieldSchema) ? findViolation(fieldSchema, fieldValue) : null;
+    if (found !== null) return within(name, found);
   }
   return null;
 }
 
-function validateArray(schema: JsonSchema, value: readonly unknown[], path: string): string | null {
+function validateArray(schema: JsonSchema, value: readonly unknown[]): Violation | null {
   const itemSchema = schema["items"];
   if (!isObject(itemSchema)) return null;
-  for (const [index, item] of value.entries()) {
-    const itemViolation = validateSchema(itemSchema, item, `${path}[${index}]`);
-    if (itemViolation !== null) return itemViolation;
+  for (let index = 0; index < value.length; index++) {
+    const found = findViolation(itemSchema, value[index]);
+    if (found !== null) return within(index, found);
   }
   return null;
 }
 
-function validateNumber(schema: JsonSchema, value: number | bigint, path: string): string | null {
+function validateNumber(schema: JsonSchema, value: number | bigint): Violation | null {
   const minimum = schema["minimum"];
   // A `minimum` beyond 2^53 was rounded when the schema was parsed, so round the value too.
   const isBelow = typeof minimum === "number" && Number(value) < minimum;
-  return isBelow ? violation(path, "below_minimum") : null;
+  return isBelow ? violation("below_minimum") : null;
 }
 
 /** Lengths are in Unicode code points, not in UTF-16 units. Contract: C281. */
-function validateString(
-  { minLength, maxLength }: JsonSchema,
-  text: string,
-  path: string,
-): string | null {
-  if (typeof minLength === "number" && countCodePoints(text) < minLength) {
-    return violation(path, "below_min_length");
-  }
-  const isTooLong = typeof maxLength === "number" && countCodePoints(text) > maxLength;
-  return isTooLong ? violation(path, "above_max_length") : null;
+function validateString({ minLength, maxLength }: JsonSchema, text: string): Violation | null {
+  // A code point takes one or two units, so only a text near a limit needs to be counted.
+  const isTooShort = typeof minLength === "number" && text.length < 2 * minLength &&
+    countCodePoints(text) < minLength;
+  if (isTooShort) return violation("below_min_length");
+  const isTooLong = typeof maxLength === "number" && text.length > maxLength &&
+    countCodePoints(text) > maxLength;
+  return isTooLong ? violation("above_max_length") : null;
 }
 
 function countCodePoints(text: string): number {
@@ -195,10 +232,17 @@ export function isObject(value: unknown): value is Readonly<Record<string, unkno
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
-function memberPath(path: string, name: string): string {
-  return path === "" ? name : `${path}.${name}`;
+function violation(reason: ViolationReason): Violation {
+  return { reason, steps: [] };
 }
 
-function violation(path: string, reason: ViolationReason): string {
-  return `${path === "" ? "<root>" : path}: ${reason}`;
+/** Records that a violation lies in the member or item `step` of the current value. */
+function within(step: string | number, found: Violation): Violation {
+  found.steps.push(step);
+  return found;
+}
+
+function appendStep(path: string, step: string | number): string {
+  if (typeof step === "number") return `${path}[${step}]`;
+  return path === "" ? step : `${path}.${step}`;
 }

@@ -6,7 +6,7 @@
  */
 
 import { escapePointerKey } from "../../core/json.ts";
-import { isObject, isTypeName, type JsonSchema, TYPES, typesOf } from "./json_schema.ts";
+import { isObject, isTypeName, type JsonSchema, TYPE_REASONS, typesOf } from "./json_schema.ts";
 import { subschemasOf } from "./subschemas.ts";
 
 /** Annotation keywords, which need no warning. Keywords that begin with `x-` need none either. */
@@ -37,7 +37,7 @@ const RULES: ReadonlyMap<string, KeywordRule> = new Map<string, KeywordRule>([
   ["type", {
     accepts: (value) =>
       isTypeName(value) || Array.isArray(value) && value.length > 0 && value.every(isTypeName),
-    expected: `one of ${Object.keys(TYPES).join(", ")}, or a list of them`,
+    expected: `one of ${Object.keys(TYPE_REASONS).join(", ")}, or a list of them`,
   }],
   ["const", { accepts: () => true, expected: "a value" }],
   ["enum", { accepts: Array.isArray, expected: "a list" }],

@@ -4,6 +4,7 @@
  * A _mark_ is the keyword `x-gdpr-sensitive` on a field of a JSON Schema. For each message, the
  * plugin looks up the schema of its URN (its type), and copies the payload. It then encrypts
  * (`encryptFields`) or decrypts (`decryptFields`) the marked fields of the copy in place, and passes the copy on.
+ * A publish usually copies only an outline of the payload (`outgoing_data.ts`).
  *
  * `Marks` is the analysis of one schema. Its `graph` links the subschemas. Its `root` leads to the
  * marked fields, if there are any. Its `faults` are marks that cannot be applied, such as misspelt
@@ -21,7 +22,12 @@ import { DEFAULT_LIMITS } from "../core/limits.ts";
 import { type HandlerContext, MessageContext } from "../runtime/api/context.ts";
 import { markRole, type MessageOrigin } from "../runtime/api/marks.ts";
 import type { MessageDefinition } from "../runtime/api/message.ts";
-import { markBuiltInMiddleware, type Plugin, type PublishContext } from "../runtime/api/plugin.ts";
+import {
+  markBuiltInMiddleware,
+  type Plugin,
+  type PublishChange,
+  type PublishContext,
+} from "../runtime/api/plugin.ts";
 import { repeatCheck } from "../runtime/api/repeated_plugins.ts";
 import { isObject } from "../features/schema/json_schema.ts";
 import {
@@ -36,9 +42,9 @@ import { toProvider } from "../features/schema/standard.ts";
 import { REFERENCE_KEYWORDS } from "../features/schema/subschemas.ts";
 import { callable, checkOptions, flag } from "../internal/util/option_checks.ts";
 import type { Cipher } from "./cipher.ts";
-import type { JsonObject } from "../core/envelope.ts";
+import { CallSlots } from "./call_slots.ts";
 import { PublishTurns } from "./publish_turns.ts";
-import { copyAsSent, deepCopy } from "./copy.ts";
+import { deepCopy } from "./copy.ts";
 import { isMarked } from "./definition_marks.ts";
 import { createErrorCleaner } from "./delivery_errors.ts";
 import { findHiddenFields, mayHideFields } from "./hidden_fields.ts";
@@ -50,12 +56,12 @@ import {
   pathOf,
   refuseFaults,
 } from "./marked_values.ts";
+import { outgoingDataOf } from "./outgoing_data.ts";
 import { Marks } from "./places.ts";
 import {
   acceptClearCheck,
   decryptFields,
   type DecryptionResult,
-  encryptFields,
   type UnprotectOptions,
 } from "./protect.ts";
 import {
@@ -259,32 +265,39 @@ export function gdpr(
     await next(deepCopy(data));
   };
 
-  /** Returns the payload with its marked fields encrypted, or undefined if it has no marks. */
-  const encryptPayload = async (message: PublishContext): Promise<JsonObject | undefined> => {
+  /** Returns the change that encrypts the marked fields, or undefined if there are no marks. */
+  const encryptPayload = async (message: PublishContext): Promise<PublishChange | undefined> => {
     const { urn } = message;
     const marks = await loadMarks(urn);
     if (marks !== undefined) refuseFaults(marks.faults, `publish '${urn}'`);
-    const data = marks?.root && copyAsSent(message.data);
+    const outgoing = marks?.root && outgoingDataOf(message, marks.root);
     const escapedFields: MarkedValue[] = [];
-    const fields = markedValues(marks?.root, data, false, (field) => {
+    const fields = markedValues(marks?.root, outgoing?.data, false, (field) => {
       if (hasUndeclaredShape(field, marks!.graph)) escapedFields.push(field);
     });
     const readData = (): unknown => message.data;
     const origin = originOf(message);
     const pendingCheck = checkPublish({ urn, origin, plugin, marks, readData }, escapedFields);
     if (pendingCheck) await pendingCheck;
-    if (data !== undefined) await encryptFields(fields, outageAwareCipher.forMessage());
-    return data;
+    return outgoing && await outgoing.encrypt(fields, outageAwareCipher.forMessage());
   };
 
   const turns = new PublishTurns();
   const publish: NonNullable<Plugin["publish"]> = async (message, next) => {
     const turn = turns.take(message);
+    const slots = CallSlots.of(message.signal);
     let sending: Promise<string>;
     try {
-      const data = await encryptPayload(message);
+      const pendingSlot = slots.take();
+      if (pendingSlot) await pendingSlot;
+      let change: PublishChange | undefined;
+      try {
+        change = await encryptPayload(message);
+      } finally {
+        slots.release();
+      }
       if (turn?.earlierTurns) await turn.earlierTurns;
-      sending = data === undefined ? next() : next({ data });
+      sending = change === undefined ? next() : next(change);
     } finally {
       // The order is now fixed, so the next publish need not wait for the broker's confirmation.
       turn?.end();

@@ -109,13 +109,26 @@ export async function protect(
   await encryptFields(markedValues(marks.root, data), cipher);
 }
 
-/** Replaces the values of `fields` with their ciphertexts. If one fails, none is changed. */
-export function encryptFields(fields: readonly MarkedValue[], cipher: Cipher): Promise<void> {
-  return replaceAll(fields, (field) => encryptField(field, cipher));
+/**
+ * Replaces the values of `fields` with their ciphertexts. If one fails, none is changed.
+ *
+ * @param plaintextOf Returns a field's JSON text, as UTF-8.
+ */
+export function encryptFields(
+  fields: readonly MarkedValue[],
+  cipher: Cipher,
+  plaintextOf: (field: MarkedValue) => Uint8Array<ArrayBuffer> = (field) =>
+    encoder.encode(serializeField(field)),
+): Promise<void> {
+  return replaceAll(fields, (field) => encryptField(field, plaintextOf(field), cipher));
 }
 
-async function encryptField(field: MarkedValue, cipher: Cipher): Promise<string> {
-  const ciphertext: unknown = await cipher.encrypt(encoder.encode(serializeField(field)));
+async function encryptField(
+  field: MarkedValue,
+  plaintext: Uint8Array<ArrayBuffer>,
+  cipher: Cipher,
+): Promise<string> {
+  const ciphertext: unknown = await cipher.encrypt(plaintext);
   if (typeof ciphertext === "string") return ciphertext;
   const message = `Cannot encrypt '${pathOf(field)}': the cipher did not return a string`;
   throw new BabelQueueError("invalid_option", message);

@@ -28,6 +28,7 @@ import { acceptAnyValue, type MessageOptions, PUBLISH_CHECKS } from "../api/publ
 import { mayHoldLongInteger, parseExactly } from "../../core/numbers.ts";
 import type { PortabilityFaultListener } from "../../core/portable.ts";
 import type { Publishable } from "../delivery/companion_link.ts";
+import { BodyChange, decodeData, type EditableBody } from "./body_change.ts";
 import { assertNameFits } from "./input_limits.ts";
 import type { Outgoing } from "../../transports/kit/transport.ts";
 
@@ -72,6 +73,8 @@ const NO_META: Readonly<Record<string, unknown>> = Object.freeze({});
  * as a plugin may mutate them.
  */
 interface DecodedParts {
+  /** The body to decode and send instead of the original one, after a `BodyChange`. */
+  readonly editedBody?: Uint8Array;
   data?: JsonObject;
   meta?: Readonly<Record<string, unknown>>;
 }
@@ -127,11 +130,35 @@ export class PublishMessage implements PublishContext {
     return this.#encoded.origin;
   }
   get data(): JsonObject {
-    return this.#changes.data ?? (this.#payloadCache.data ??= decodePayload(this.#encoded));
+    return this.#changes.data ?? (this.#payloadCache.data ??= decodeData(this.#body));
+  }
+  get #body(): Uint8Array {
+    return this.#payloadCache.editedBody ?? this.#encoded.outgoing.body;
+  }
+  /** True if a plugin changed the body, or read `data` and so may have mutated it. */
+  get #mustReencode(): boolean {
+    return this.#payloadCache.data !== undefined ||
+      BODY_FIELDS.some((name) => this.#changes[name] !== undefined);
+  }
+
+  /**
+   * Returns the body, unless it may be out of date. Called by the `gdpr` plugin, and not part of the
+   * public context.
+   *
+   * @param context The caller's context. A proxy of this one gets no body, as it may show other data.
+   */
+  "~editableBody"(context: PublishContext): EditableBody | undefined {
+    if (context !== this || !(#encoded in context) || this.#mustReencode) return undefined;
+    if ((this.#payloadCache.meta ?? NO_META) !== NO_META) return undefined;
+    return { bytes: this.#body, toChange: (editedBytes) => new BodyChange(this, editedBytes) };
   }
 
   /** Returns a new context for the same message, with further changes applied. */
   with(changes: PublishChange = {}): PublishMessage {
+    const editedBody = changes instanceof BodyChange ? changes.bodyFor(this) : undefined;
+    if (editedBody) {
+      return new PublishMessage(this.#encoded, this.signal, this.#changes, { editedBody });
+    }
     const checkedChanges = checkOptions(changes, CHANGE_CHECKS);
     assertNameFits("queue name", checkedChanges.queue);
     assertNameFits("trace id", checkedChanges.traceId);
@@ -152,10 +179,9 @@ export class PublishMessage implements PublishContext {
   ): Prepared {
     const { key, delayMs, headers, queue, traceId } = this;
     const { id, urn, createdAtMs, outgoing: originalOutgoing } = this.#encoded;
-    const { data } = this.#payloadCache;
-    const mustReencode = data !== undefined ||
-      BODY_FIELDS.some((name) => (this.#changes as Record<string, unknown>)[name] !== undefined);
-    const reusedBody = mustReencode ? undefined : withTraceId(this.#encoded, traceId);
+    const reusedBody = this.#mustReencode
+      ? undefined
+      : withTraceId(this.#body, this.#encoded, traceId);
     const body = reusedBody ?? encodeNew(urn, this.data, {
       queue,
       nowMs: createdAtMs,
@@ -186,7 +212,7 @@ export class PublishMessage implements PublishContext {
 
 /** Decodes a copy of the payload, so that the caller's later changes to its object are not seen. */
 export function decodePayload({ outgoing }: Encoded): JsonObject {
-  return validateBody(outgoing.body, { bigint: true }).data as JsonObject;
+  return decodeData(outgoing.body);
 }
 
 /** Decodes the extension fields of `meta`, for the same reason. */
@@ -208,22 +234,28 @@ const UUID_LIKE = /^[0-9a-f-]{36}$/;
  * `encodeHead` is the envelope's text up to the trace id.
  */
 function withTraceId(
-  { outgoing, urn, traceId }: Encoded,
+  originalBody: Uint8Array,
+  { urn, traceId }: Encoded,
   newTraceId: string,
 ): Uint8Array | undefined {
-  if (newTraceId === traceId) return outgoing.body;
+  if (newTraceId === traceId) return originalBody;
   if (!UUID_LIKE.test(traceId) || !UUID_LIKE.test(newTraceId)) return undefined;
-  const body = outgoing.body.slice();
+  const body = originalBody.slice();
   body.set(encodeUtf8(encodeHead(urn) + newTraceId));
   return body;
 }
 
-/** Runs the plugins' checks on the payload, as decoded from the body. */
+/**
+ * Runs the plugins' checks on the payload, as decoded from the body.
+ *
+ * @param copy The result of `copyAsParsed`, if the body was encoded from that.
+ */
 export async function checkPayload(
   checks: readonly PayloadCheck[],
   encoded: Encoded,
+  copy: JsonObject | undefined,
 ): Promise<void> {
-  const data = decodePayload(encoded);
+  const data = copy ?? decodePayload(encoded);
   for (const check of checks) await check(trimAscii(encoded.urn), data);
 }
 

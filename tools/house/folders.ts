@@ -141,6 +141,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "delivery/lease.ts",
     "delivery/outage.ts",
     "delivery/rerun_error.ts",
+    "publish/body_change.ts",
     "publish/publish_errors.ts",
     "publish/publisher.ts",
   ],

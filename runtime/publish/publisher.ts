@@ -24,6 +24,7 @@ import { EncodeMemo, encodeNew } from "../../core/encode.ts";
 import { BabelQueueError, PublishManyError, type PublishResult } from "../../core/errors.ts";
 import { sanitizeHeaders } from "../../core/headers.ts";
 import { assertWithinLimits, type BodyLimits, publishLimitsOf } from "../../core/limits.ts";
+import { copyAsParsed } from "../../core/parsed_copy.ts";
 import { asError, codeOf } from "../../core/thrown.ts";
 import { checkOptions, plainName, refuseOption, text } from "../../internal/util/option_checks.ts";
 import { assertCanDelay, cancelableUnsupportedError } from "../../transports/kit/rules.ts";
@@ -444,7 +445,11 @@ export class Publisher {
   ): Promise<Encoded> {
     const checks = this.#payloadChecks;
     const urn = typeof message === "string" ? message : message.urn;
-    const encoding = callAsPromise(() => Promise.resolve(this.#encode(urn, data, queue, options)));
+    // The checks must see exactly what is sent. Encoding a copy saves parsing the body for them.
+    const copy = checks.length > 0 ? copyAsParsed(data) : undefined;
+    const encoding = callAsPromise(() =>
+      Promise.resolve(this.#encode(urn, copy ?? data, queue, options))
+    );
     const plugins = this.#allPlugins;
     const definition = typeof message === "string" ? undefined : message;
     let hiddenFields: readonly FieldKeys[] | undefined;
@@ -455,7 +460,7 @@ export class Publisher {
       let support = markSupportOf(plugins, sentUrn);
       if (definition) hiddenFields = await validateData(definition, data, encoding, support);
       if (checks.length > 0) {
-        await checkPayload(checks, await encoding);
+        await checkPayload(checks, await encoding, copy);
         // The `schema` plugin has just read the URN's schema, which may have a mark.
         support = markSupportOf(plugins, sentUrn);
       }

@@ -10,7 +10,7 @@
  */
 
 import { isBytes } from "../../core/bytes.ts";
-import { type ClientKind, isPlainClient } from "../util/plain_client.ts";
+import { isPlainClient } from "../util/plain_client.ts";
 import {
   refuseClient,
   registerBuiltIn,
@@ -22,9 +22,8 @@ import {
 } from "./executor.ts";
 import { runExclusively } from "./exclusive.ts";
 import { inTransaction, whenUnlocked } from "./sqlite_busy.ts";
+import { SQLITE_DATABASE, statementOf } from "./sqlite_statements.ts";
 import { TransactionScope } from "./transaction_scope.ts";
-
-const SQLITE_DATABASE: ClientKind = { methods: ["prepare"], signs: ["loadExtension"] };
 
 /** A value that SQLite can bind. SQLite has no booleans. */
 export type SqliteValue = string | number | bigint | null | Uint8Array;
@@ -85,7 +84,7 @@ export function sqliteExecutor<Database extends SqliteDatabase>(
         await runner.execute("BEGIN IMMEDIATE");
         try {
           const result = await scope.run(runner, scope.guardClient(database), work);
-          await whenUnlocked(database, () => database.prepare("COMMIT").run(), true);
+          await whenUnlocked(database, () => statementOf(database, "COMMIT").run(), true);
           return result;
         } catch (error) {
           await rollBackQuietly(() => runner.execute("ROLLBACK"));
@@ -102,17 +101,21 @@ export function sqliteExecutor<Database extends SqliteDatabase>(
  * @returns A runner whose statements join your transaction.
  */
 export function sqliteRunner(database: SqliteDatabase): SqlRunner {
-  const run = async <T>(sql: string, execute: (statement: SqliteStatement) => T): Promise<T> => {
-    const runNow = (): T => execute(database.prepare(sql));
+  const run = async <T>(
+    sql: string,
+    values: readonly SqlValue[],
+    execute: (statement: SqliteStatement) => T,
+  ): Promise<T> => {
+    const runNow = (): T => execute(statementOf(database, sql, values.length));
     // `whenUnlocked` overrides `busy_timeout` around each statement, so that pragma must bypass it.
     return /^\s*PRAGMA\s+busy_timeout/i.test(sql) ? runNow() : await whenUnlocked(database, runNow);
   };
   return {
     dialect: "sqlite",
     query: (sql, values = []) =>
-      run(sql, (statement) => statement.all(...values.map(toSqliteValue)) as SqlRow[]),
+      run(sql, values, (statement) => statement.all(...values.map(toSqliteValue)) as SqlRow[]),
     execute: (sql, values = []) =>
-      run(sql, (statement) => Number(statement.run(...values.map(toSqliteValue)).changes)),
+      run(sql, values, (statement) => Number(statement.run(...values.map(toSqliteValue)).changes)),
   };
 }
 

@@ -9,6 +9,7 @@
 import { systemClock } from "../../core/clock.ts";
 import { messageOf, orUndefined } from "../../core/thrown.ts";
 import { refuseClient } from "./executor.ts";
+import { statementOf } from "./sqlite_statements.ts";
 
 interface Connection {
   prepare(sql: string): { all(): unknown[]; run(): unknown };
@@ -28,7 +29,7 @@ export async function whenUnlocked<T>(
   run: () => T,
   isCommit: boolean = false,
 ): Promise<T> {
-  const pragmaRows = database.prepare("PRAGMA busy_timeout")?.all?.();
+  const pragmaRows = statementOf(database, "PRAGMA busy_timeout")?.all?.();
   if (!Array.isArray(pragmaRows)) {
     refuseClient("synchronous SQLite database", "pass a DatabaseSync or a Database");
   }
@@ -69,11 +70,11 @@ function isLockError(error: unknown): boolean {
 }
 
 function runWithoutBusyTimeout<T>(database: Connection, restoreMs: number, run: () => T): T {
-  database.prepare("PRAGMA busy_timeout = 0").all();
+  statementOf(database, "PRAGMA busy_timeout = 0").all();
   try {
     return run();
   } finally {
-    database.prepare(`PRAGMA busy_timeout = ${restoreMs}`).all();
+    statementOf(database, `PRAGMA busy_timeout = ${restoreMs}`).all();
   }
 }
 
@@ -82,7 +83,7 @@ function runWithoutBusyTimeout<T>(database: Connection, restoreMs: number, run: 
  * which fails inside a transaction, and commits it if it succeeds.
  */
 export function inTransaction(database: Connection): boolean {
-  if (orUndefined(() => database.prepare("BEGIN").run()) === undefined) return true;
-  database.prepare("COMMIT").run();
+  if (orUndefined(() => statementOf(database, "BEGIN").run()) === undefined) return true;
+  statementOf(database, "COMMIT").run();
   return false;
 }

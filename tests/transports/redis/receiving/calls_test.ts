@@ -130,6 +130,19 @@ for (const layout of LAYOUTS) {
   }, { ignore });
 
   test(
+    `a call does not read on if a message of average size would not fit, ${layout}`,
+    async () => {
+      await withSubscription(layout, {}, async (fixture, _, subscription) => {
+        await fixture.writeKeys({ ready: [body(0, 200_000), body(1), body(2)] });
+        // The small messages would fit, so only a call that has not read them leaves them out.
+        assert.equal((await subscription.receive(10, 0)).length, 1);
+        assert.equal((await subscription.receive(10, 0)).length, 2);
+      });
+    },
+    { ignore },
+  );
+
+  test(
     `batchSize limits each receive(), and full batches raise maxConcurrentReceives, ${layout}`,
     async () => {
       await withSubscription(

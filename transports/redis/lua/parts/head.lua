@@ -1,7 +1,8 @@
 -- Reads the first messages of the ready list without removing them, and returns them with their
 -- count. It reads at most `max` messages and about `cap` bytes (up to 25 % more), but always the
 -- first message. Each LRANGE reads as many messages as should still fit, judging by their average
--- size, up to 64.
+-- size, up to 64. Lua hashes every byte that it reads, so a message that would probably be left out
+-- is not read.
 -- needs: ready
 local function head(max, cap)
   local jobs = redis.call('LRANGE', ready, 0, 0)
@@ -10,8 +11,13 @@ local function head(max, cap)
   end
   local count, bytes = 1, #jobs[1]
   while count < max and bytes < cap do
-    local room = math.floor((cap - bytes) * count / math.max(bytes, 1)) + 1
-    local size = math.min(max - count, room, 64)
+    local average = math.max(bytes, 1) / count
+    local wanted = math.floor((cap - bytes) / average) + 1
+    local room = math.floor((cap * 1.25 - bytes) / average)
+    local size = math.min(max - count, wanted, room, 64)
+    if size < 1 then
+      break
+    end
     local page = redis.call('LRANGE', ready, count, count + size - 1)
     local got = #page
     for i = 1, got do

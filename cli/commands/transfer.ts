@@ -104,7 +104,7 @@ async function planFileImport(
       last = { line, nthInLine: line === last.line ? last.nthInLine + 1 : 1, text };
       const problem = heapProblem(text);
       if (problem) throw new Error(`Cannot import line ${line}: ${problem}. Nothing was sent.`);
-      yield text.replace(/\r?\n/g, " ");
+      yield text.includes("\n") ? text.replace(/\r?\n/g, " ") : text;
     }
   }
   try {

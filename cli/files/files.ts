@@ -13,7 +13,7 @@ import { join, resolve } from "node:path";
 import { codeOf } from "../terminal/exit.ts";
 import type { Io } from "../terminal/io.ts";
 
-const CHUNK_BYTES = 65_536;
+const CHUNK_BYTES = 262_144;
 
 const REASONS_BY_CODE: Readonly<Record<string, string>> = {
   ENOENT: "there is no such file or folder",

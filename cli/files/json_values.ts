@@ -20,6 +20,12 @@ const MAX_UNCHECKED_LINE_BYTES = 2 ** 26;
 /** PowerShell 5 saves redirected output as UTF-16, and can damage non-ASCII text as it does so. */
 const ENCODING_ADVICE = "save it as UTF-8. To write an export, use --out instead of '>'";
 
+/**
+ * Matches the inside of a string. An exported body has an escaped quote every few characters, so
+ * this is faster than a search for each quote. The bound keeps the engine's stack small.
+ */
+const STRING_CONTENT = /[^"\\]*(?:\\.[^"\\]*){0,1000}/sy;
+
 /** The text of one value. It may be invalid JSON: a broken line does not affect its neighbours. */
 export interface FileValue {
   /** The number of the line on which the value begins, counted from 1. */
@@ -95,7 +101,9 @@ function decodeTruncatedLine(bytes: Uint8Array): string | undefined {
 
 async function* splitLines(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
   let pieces: Uint8Array[] = [];
-  for await (const chunk of chunks) {
+  for await (const { buffer, byteOffset, length } of chunks) {
+    // On Deno, a plain array searches faster than a `Buffer`.
+    const chunk = new Uint8Array(buffer, byteOffset, length);
     let start = 0;
     for (let end = chunk.indexOf(0x0a); end >= 0; end = chunk.indexOf(0x0a, start)) {
       const lastPiece = chunk.subarray(start, end);
@@ -106,6 +114,18 @@ async function* splitLines(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Ui
     pieces.push(chunk.subarray(start));
   }
   yield Buffer.concat(pieces);
+}
+
+/** Returns the index of the quote that closes the string at `start`, or else the text's length. */
+function closingQuoteOf(text: string, start: number): number {
+  for (let index = start + 1;;) {
+    STRING_CONTENT.lastIndex = index;
+    STRING_CONTENT.test(text);
+    const end = STRING_CONTENT.lastIndex;
+    if (text[end] === '"') return end;
+    if (end === index) return text.length;
+    index = end;
+  }
 }
 
 /**
@@ -145,12 +165,11 @@ class Splitter {
     let inString = false;
     for (let index = 0; index < text.length; index++) {
       const char = text[index]!;
-      if (inString) {
-        if (char === "\\") index++;
-        else if (char === '"') inString = false;
-      } else if (this.#depth > 0) {
-        if (char === '"') inString = true;
-        else if (char === ",") this.#commas++;
+      if (this.#depth > 0) {
+        if (char === '"') {
+          index = closingQuoteOf(text, index);
+          inString = index === text.length;
+        } else if (char === ",") this.#commas++;
         else if (char === "{" || char === "[") this.#depth++;
         else if (char === "}" || char === "]") this.#depth--;
         if (this.#depth === 0) {

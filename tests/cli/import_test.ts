@@ -99,3 +99,27 @@ crewTest("import refuses the output of dlq ls --json, but not an export", async 
   await assert.rejects(warningsFor(crew, listing), /from a listing.*'bq export'/);
   assert.doesNotMatch(await warningsFor(crew, exported), /from a listing/);
 });
+
+crewTest(
+  "a dead letter after the sample still shows that its queue needs no worker",
+  async (crew) => {
+    const lineOf = (queue: string) => JSON.stringify({ body: JSON.stringify({ meta: { queue } }) });
+    const lines = [...Array(20).fill(lineOf("mail")), lineOf("orders")];
+
+    for (const [queue, needsWorker] of [["orders.dlq", false], ["orders", true]] as const) {
+      const { consumers = {} } = await planImport(crew.client(), () => lines, { queue });
+      assert.equal(queue in consumers, needsWorker);
+    }
+  },
+);
+
+crewTest("an export line with thousands of escapes is read as one value", async (crew) => {
+  const text = '\\"},{'.repeat(5_000);
+  await crew.client().publish(ORDER, { text });
+  assertExitCode(await crew.bq("export orders --out orders.ndjson"));
+
+  assertExitCode(await crew.bq("import orders.ndjson --queue copy --yes"));
+
+  const copies = valuesIn(assertExitCode(await crew.bq("export copy")));
+  assert.deepEqual(copies.map(({ body }) => JSON.parse(body).data), [{ text }]);
+});

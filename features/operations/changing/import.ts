@@ -161,15 +161,21 @@ async function* readMessages(
     for (const [earlierLine, prefix] of truncated.unrepeated) {
       if (text.startsWith(prefix)) truncated.unrepeated.delete(earlierLine);
     }
-    if (isTruncatedLine(text) && lineNumber !== truncated.refused) {
+    const isRefused = lineNumber === truncated.refused;
+    if (skip > 0 && !isRefused) {
+      if (isTruncatedLine(text)) truncated.unrepeated.set(lineNumber, text);
+      else skip--;
+      continue;
+    }
+    let line: ImportedLine;
+    try {
+      line = readLine(text, bq.internals.limits, refuse);
+    } catch (error) {
+      // A truncated line is never valid JSON, so only a rejected line needs this slow test.
+      if (isRefused || !isTruncatedLine(text)) throw error;
       truncated.unrepeated.set(lineNumber, text);
       continue;
     }
-    if (lineNumber !== truncated.refused && skip > 0) {
-      skip--;
-      continue;
-    }
-    const line = readLine(text, bq.internals.limits, refuse);
     if (line.dueAtMs !== undefined && bq.internals.companion === undefined) {
       refuse(
         "the entry is a timer (a delayed message), but no companion is configured to store it. " +

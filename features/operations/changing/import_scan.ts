@@ -5,6 +5,7 @@
  * @module
  */
 
+import { orUndefined } from "../../../core/thrown.ts";
 import { MAX_BATCH_BYTES } from "../../redrive/source.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import type { ImportedLine } from "../model/lines.ts";
@@ -38,6 +39,8 @@ export class ImportScan {
   readonly #bq: BabelQueue;
   readonly #formatWarnings: Set<string> = new Set();
   readonly #countByAttemptsProblem: Map<string, number> = new Map();
+  /** Targets that are no dead-letter queue, and that the review knows every group will read. */
+  readonly #knownWorkQueues: Set<string> = new Set();
 
   constructor(bq: BabelQueue, signal: AbortSignal | undefined) {
     this.#bq = bq;
@@ -49,12 +52,16 @@ export class ImportScan {
   add(line: TargetedLine): void {
     this.count++;
     tally(this.countByTarget, line.queue);
-    const message = new ParsedMessage(line.queue, line, this.#bq.internals.limits);
-    this.review.addImport(message);
-    if (line.dueAtMs !== undefined) this.timerReview.add(message);
-    const fitsInSample = line.body.length <= MAX_BATCH_BYTES;
-    if (fitsInSample && this.sample.length < SAMPLE_SIZE) {
-      this.sample.push(message.toFoundMessage());
+    const isTimer = line.dueAtMs !== undefined;
+    const isSampled = line.body.length <= MAX_BATCH_BYTES && this.sample.length < SAMPLE_SIZE;
+    const isUngrouped = line.copyFor === undefined;
+    // Parsing the body is the costliest step, so skip it if it cannot add to the plan.
+    if (isTimer || isSampled || !isUngrouped || !this.#knownWorkQueues.has(line.queue)) {
+      const message = new ParsedMessage(line.queue, line, this.#bq.internals.limits);
+      this.review.addImport(message);
+      if (isTimer) this.timerReview.add(message);
+      if (isSampled) this.sample.push(message.toFoundMessage());
+      if (isUngrouped && this.#isWorkQueue(line.queue)) this.#knownWorkQueues.add(line.queue);
     }
     if (line.mayBePlainRow) this.#formatWarnings.add(PLAIN_ROW_WARNING);
     if (line.uncountable) tally(this.#countByAttemptsProblem, line.uncountable);
@@ -69,6 +76,12 @@ export class ImportScan {
       "the message into a dead-letter queue."
     );
     return [...lossWarnings, ...this.#formatWarnings];
+  }
+
+  /** Returns true if a name lacks what this client adds to the name of each dead-letter queue. */
+  #isWorkQueue(queue: string): boolean {
+    const sampleName = orUndefined(() => this.#bq.internals.deadLetterQueueOf("q"));
+    return sampleName !== undefined && !queue.includes(sampleName.replace(/^q/, ""));
   }
 }
 

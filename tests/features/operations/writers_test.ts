@@ -328,7 +328,7 @@ testWithDeadLetters(
   [],
   async (bq) => {
     const singleUseLines = deadLetterBodies(2).values();
-    const plan = await planImport(bq, () => singleUseLines);
+    const plan = await planImport(bq, () => singleUseLines, { queue: "orders" });
     const { error } = await plan.apply();
     assert.match(error!.message, /had only 0/);
   },

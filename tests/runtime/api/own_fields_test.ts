@@ -37,7 +37,7 @@ test("PublishMessage has exactly the pinned members", () => {
   assert.deepEqual(
     membersOf(PublishMessage),
     names(`constructor urn messageId queue traceId meta headers key delayMs unsent data with
-      toPrepared ~origin`),
+      toPrepared ~origin ~editableBody`),
   );
 });
 

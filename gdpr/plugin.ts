@@ -292,6 +292,11 @@ export function gdpr(
       if (pendingSlot) await pendingSlot;
       let change: PublishChange | undefined;
       try {
+        // The caller already has its error, so the backlog must not go on calling the cipher.
+        if (pendingSlot && message.signal.aborted) {
+          const text = `Cannot publish '${message.urn}': the call timed out or was cancelled`;
+          throw new BabelQueueError("publish_failed", text);
+        }
         change = await encryptPayload(message);
       } finally {
         slots.release();

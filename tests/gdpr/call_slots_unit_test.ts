@@ -51,3 +51,37 @@ test("a large publishMany() rejects and sends nothing if every encryption fails"
     await assert.rejects(bq.publishMany(items), /the cipher did not return a string/);
     assert.deepEqual(await queuedBodies(transport, "shop"), []);
   }));
+
+test("a cancelled publishMany() does not encrypt the messages that were still waiting", () =>
+  withClient({}, async ({ bq }) => {
+    const [full, released] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+    let callCount = 0;
+    const cipher: Cipher = {
+      ...visibleCipher,
+      async encrypt(): Promise<string> {
+        if (++callCount === 1_000) full.resolve();
+        await released.promise;
+        return "ciphertext";
+      },
+    };
+    const innerCalls: Promise<string>[] = [];
+    bq.use({
+      name: "observer",
+      publish(_message, next): Promise<string> {
+        innerCalls.push(next());
+        return innerCalls.at(-1)!;
+      },
+    });
+    bq.use(gdpr({ schemas, cipher }));
+
+    const controller = new AbortController();
+    const publishing = bq.publishMany(items, { signal: controller.signal });
+    await full.promise;
+    controller.abort();
+    await assert.rejects(publishing, /the publish was cancelled/);
+
+    released.resolve();
+    await Promise.allSettled(innerCalls);
+    assert.equal(callCount, 1_000);
+    await assert.rejects(innerCalls.at(-1)!, { code: "publish_failed" });
+  }));

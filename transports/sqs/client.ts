@@ -15,6 +15,7 @@ import {
 import { type AwsCredentialsOption, currentCredentials } from "./connecting/credentials.ts";
 import { statusOf, unreachableError, UnsentError } from "./errors.ts";
 import { FetchHandler } from "./connecting/fetch_handler.ts";
+import { TRACE_ATTRIBUTE_PATTERN } from "./publishing/trace_headers.ts";
 
 /**
  * The part of an `SQSClient` of `@aws-sdk/client-sqs` that the transport uses. The type is
@@ -295,9 +296,6 @@ interface SavedEntry {
 
 /** The attributes that a trace may or may not have, in addition to `traceparent`. */
 const OPTIONAL_TRACE_ATTRIBUTES: readonly string[] = ["tracestate", "baggage"];
-/** Matches the attributes of the W3C, B3, Jaeger and X-Ray propagators. */
-const TRACE_ATTRIBUTE_PATTERN =
-  /^(traceparent|tracestate|baggage|b3|x-b3-.+|uber-trace-id|uberctx-.+|x-amzn-trace-id)$/i;
 
 /**
  * Makes each entry of a `SendMessageBatch` that has its own `traceparent` keep its trace.

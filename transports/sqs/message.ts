@@ -27,6 +27,7 @@ import {
   unicodeEscape,
 } from "@bq/core/transport";
 import type { Attribute, ReceivedMessage } from "./client.ts";
+import { isTraceHeader } from "./publishing/trace_headers.ts";
 
 /** A message to publish, with its SQS-specific details. */
 export interface SqsOutgoing {
@@ -178,11 +179,8 @@ function compareHeaderNames(a: string, b: string): number {
 function rankOf(name: string): number {
   // Without its marker, a replayed message would repeat its side effects.
   if (name === HEADER_REPLAY_BYPASS) return 0;
+  if (name === "traceparent" || name === "tracestate") return 3;
   return isTraceHeader(name) ? 2 : 1;
-}
-
-function isTraceHeader(name: string): boolean {
-  return name === "traceparent" || name === "tracestate";
 }
 
 /**

@@ -64,6 +64,21 @@ sqsTest("the trace headers do not count, and are dropped before any other", asyn
   });
 });
 
+sqsTest("the headers of other propagators do not count, and displace no header", async (bq) => {
+  const propagated = { baggage: "user=7", "sentry-trace": "1-2-1", "x-b3-sampled": "1" };
+  bq.use({
+    name: "tracing",
+    publish: ({ headers }, next) => next({ headers: { ...headers, ...propagated } }),
+  });
+  await bq.publish(URN, {}, { headers: FOUR });
+  const received: object[] = [];
+  bq.handle(URN, (_, { headers }) => void received.push({ ...headers }));
+  await eventually(async () => {
+    await bq.consume({ waitMs: 0 });
+    assert.deepEqual(received, [FOUR]);
+  });
+});
+
 test("sqsFetch() refuses a fifth header", async () => {
   const credentials = { accessKeyId: "test", secretAccessKey: "test" };
   const bq = new BabelQueue(

@@ -124,13 +124,10 @@ export function missingPluginError(action: string, urn: string, hasGdpr: boolean
 const searchResults: WeakMap<StandardSchema, boolean> = new WeakMap();
 
 /** Asks zod, valibot and arktype, in this order, to skip what JSON Schema cannot express. */
-const LENIENT_EXPORT = {
-  target: "draft-07",
-  libraryOptions: {
-    unrepresentable: "any",
-    errorMode: "ignore",
-    fallback: ({ base }: { readonly base: unknown }): unknown => base,
-  },
+const LENIENT_OPTIONS = {
+  unrepresentable: "any",
+  errorMode: "ignore",
+  fallback: ({ base }: { readonly base: unknown }): unknown => base,
 };
 
 /** Searches the JSON Schemas of a validator's input and output, once for each validator. */
@@ -141,26 +138,41 @@ function exportHasMark(schema: StandardSchema): boolean {
       readonly vendor: string;
       readonly jsonSchema?: Record<"input" | "output", (options: object) => unknown>;
     };
-    hasMark = containsMark([
-      orUndefined(() => jsonSchema?.input(LENIENT_EXPORT)),
-      orUndefined(() => jsonSchema?.output(LENIENT_EXPORT)),
-      // A valibot schema may have no converter, but it keeps its metadata in plain objects.
-      vendor === "valibot" && schema,
-    ]);
+    const search = (libraryOptions: object): boolean =>
+      containsMark([
+        orUndefined(() => jsonSchema?.input({ target: "draft-07", libraryOptions })),
+        orUndefined(() => jsonSchema?.output({ target: "draft-07", libraryOptions })),
+        // A valibot schema may have no converter, but it keeps its metadata in plain objects.
+        vendor === "valibot" && schema,
+      ]);
+    // zod copies a shared schema for each use, which can take exponential time. An export with
+    // references is quick, but it also shows marks that every use has overridden.
+    const mayHaveMark = vendor !== "zod" || search({ ...LENIENT_OPTIONS, reused: "ref" });
+    hasMark = mayHaveMark && search(LENIENT_OPTIONS);
     searchResults.set(schema, hasMark);
   }
   return hasMark;
 }
 
-/** Returns true if `root`, or any object inside it, has a mark. */
+/** A recursive schema's getter may build a new schema on each call, so its search would not end. */
+const MAX_GETTER_CALLS = 10_000;
+
+/** Returns true if `root`, or any object inside it, has a mark. It searches outer levels first. */
 export function containsMark(root: object): boolean {
   // The loop also visits the values that it adds.
   const values = new Set<unknown>([root]);
+  let getterCalls = 0;
   for (const value of values) {
     if (typeof value !== "object" || value === null) continue;
     const mark = (value as Record<string, unknown>)[MARK];
     if (mark === true || (typeof mark === "string" && mark !== "")) return true;
-    for (const inner of Object.values(value)) values.add(inner);
+    for (const key of Object.keys(value)) {
+      // Every valibot schema has `~standard`, which holds no mark and must not use up the calls.
+      if (key === "~standard" && "kind" in value) continue;
+      const isGetter = Object.getOwnPropertyDescriptor(value, key)?.get !== undefined;
+      if (isGetter && ++getterCalls > MAX_GETTER_CALLS) continue;
+      values.add((value as Record<string, unknown>)[key]);
+    }
   }
   return false;
 }

@@ -24,7 +24,7 @@ import {
   selectionOf,
   whereOption,
 } from "../terminal/selection.ts";
-import { withAllLiterals, withParsedNumbers } from "../text/exact_numbers.ts";
+import { restoreLiterals, withAllLiterals, withParsedNumbers } from "../text/exact_numbers.ts";
 import type { Session } from "../setup/session.ts";
 import { drop, dryRunOption, keepOption, rateOption, write, yesOption } from "../steps/writer.ts";
 
@@ -145,9 +145,9 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
           const edited = withParsedNumbers(exactEdited);
           if (!application.encrypts && !options.notEncrypted) assertStaysEncrypted(data, edited);
           await application.check(urn, edited);
-          const stored = await application.encrypt(urn, edited);
+          const stored = await application.encrypt(urn, edited, exactEdited);
           const stages = { original: data, decrypted, edited, stored };
-          const exactStored = await application.withStoredLiterals(stored, exactEdited);
+          const exactStored = restoreLiterals(stored, exactEdited);
           if (options.notEncrypted) return exactStored;
           if (cipher !== undefined) await assertKeepsCiphertexts(stages, cipher);
           assertNoClearText(stages);

@@ -44,11 +44,12 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       if (at && at.getTime() < Date.now()) {
         out.problem("warning", "the --at time is in the past, so the message is due immediately");
       }
+      const limits = (await session.config()).options?.limits;
       const exactData = await readJsonArgument(
         io,
         input,
         "the data",
-        (await session.config()).options?.limits,
+        limits,
       );
       const headers = Object.fromEntries(
         (header ?? []).map((pair) => parseNameValue(pair, "--header")),
@@ -56,9 +57,9 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       const application = await loadApplication(session);
       const data = await application.check(urn, withParsedNumbers(exactData));
       if (dryRun) {
-        await rehearsePublish(application, urn, data);
+        await rehearsePublish(application, urn, data, limits);
         // Encrypt and discard the result, so that a dry run also reports encryption errors.
-        await application.withStoredLiterals(await application.encrypt(urn, data), exactData);
+        await application.encrypt(urn, data, exactData);
         if (out.json) return out.jsonLine({ urn, dryRun });
         return out.line(`${await describeValidation(application, urn)} Nothing was sent.`);
       }

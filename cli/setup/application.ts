@@ -123,20 +123,14 @@ export class Application {
     return await decryptLiterals(decrypted, stored, this.#cipher) as JsonObject;
   }
 
-  /** Returns `encrypted` with the number literals of `exact`, also inside its ciphertexts. */
-  async withStoredLiterals(encrypted: JsonObject, exact: JsonObject): Promise<JsonObject> {
-    const stored = this.#cipher !== undefined
-      ? await encryptLiterals(encrypted, exact, this.#cipher)
-      : encrypted;
-    return restoreLiterals(stored as JsonObject, exact);
-  }
-
   /**
    * Returns the plugins for one publish of the parsed form of `exact`. The application's plugins
    * see parsed numbers, and each number that they leave unchanged is sent with its literal.
    */
   pluginsToPublish(exact: JsonObject): (Plugin | Middleware)[] {
-    const plugins = this.plugins.map((plugin) => withExactEncryption(plugin, exact));
+    const plugins = this.plugins.map((plugin) =>
+      typeof plugin === "function" ? plugin : withExactEncryption(plugin, exact)
+    );
     return [...plugins, {
       name: "number literals",
       publish: (message, next) => next({ data: restoreLiterals(message.data, exact) }),
@@ -175,10 +169,15 @@ export class Application {
     });
   }
 
-  /** Returns the data with its marked fields encrypted, as a publish would send it. */
-  async encrypt(urn: string, data: JsonObject): Promise<JsonObject> {
+  /**
+   * Returns the data with its marked fields encrypted, as a publish would send it.
+   *
+   * @param exact The data before it was parsed. The ciphertexts get its number literals.
+   */
+  async encrypt(urn: string, data: JsonObject, exact: JsonObject = data): Promise<JsonObject> {
     let encrypted = data;
-    await this.#gdprPlugin?.publish?.({ urn, data } as PublishContext, (overrides) => {
+    const plugin = this.#gdprPlugin && withExactEncryption(this.#gdprPlugin, exact);
+    await plugin?.publish?.({ urn, data } as PublishContext, (overrides) => {
       encrypted = overrides?.data ?? data;
       return Promise.resolve("");
     });
@@ -197,10 +196,13 @@ async function findIssues(
   }));
 }
 
-/** Makes a `gdpr` plugin encrypt the literals of `exact`. Other plugins are returned unchanged. */
-function withExactEncryption(plugin: Plugin | Middleware, exact: JsonObject): Plugin | Middleware {
+/**
+ * Makes a `gdpr` plugin encrypt the literals of `exact`. Other plugins are returned unchanged. The
+ * cipher is called inside `next`, where a wrapper's choice of key, such as a customer's, applies.
+ */
+function withExactEncryption(plugin: Plugin, exact: JsonObject): Plugin {
   const cipher = cipherOf(plugin);
-  if (cipher === undefined || typeof plugin === "function" || !plugin.publish) return plugin;
+  if (cipher === undefined || !plugin.publish) return plugin;
   const publish: Plugin["publish"] = (message, next) =>
     plugin.publish!(message, async (changes) => {
       if (changes?.data === undefined) return await next(changes);

@@ -4,8 +4,7 @@
  * @module
  */
 
-import { type JsonObject, memory } from "@bq/core";
-import { BabelPublisher } from "@bq/core/edge";
+import { BabelQueue, type BabelQueueOptions, type JsonObject, memory } from "@bq/core";
 import type { Application } from "./application.ts";
 
 /** The plugins that decide about marks. The user's other plugins may have side effects. */
@@ -16,10 +15,11 @@ export async function rehearsePublish(
   application: Application,
   urn: string,
   data: JsonObject,
+  limits: BabelQueueOptions["limits"] = {},
 ): Promise<void> {
   // Under its own name, `memory()` would be allowed to carry marked fields without a key.
   const transport = Object.create(memory(), { name: { value: "dry run" } });
-  const publisher = new BabelPublisher(transport, { onEvent: () => {} });
+  const publisher = new BabelQueue(transport, { limits, onEvent: () => {} });
   for (const plugin of application.plugins) {
     if (typeof plugin !== "function" && MARK_PLUGINS.includes(plugin.name)) publisher.use(plugin);
   }

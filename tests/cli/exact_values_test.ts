@@ -10,12 +10,13 @@
 
 import type { Config } from "@bq/cli";
 import { BabelQueue, defineMessage, memory, type Plugin } from "@bq/core";
-import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
+import { AesGcmCipher, type Cipher, gdpr } from "@bq/core/gdpr";
 import { Jobs } from "@bq/core/jobs";
 import { planEdit, planImport, search } from "@bq/core/operations";
 import { memoryCompanion } from "@bq/core/companion";
 import { mapProvider, standardSchema } from "@bq/core/schema";
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { z } from "zod";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { assertExitCode } from "./command.ts";
@@ -144,6 +145,26 @@ test("dlq edit gives a schema each encrypted long integer in the type that it wa
   assert.equal(await sentPlaintext(shop), plaintext);
 });
 
+test("dlq edit encrypts a literal with the key that a wrapper of gdpr() selects", async () => {
+  const customer = new AsyncLocalStorage<string>();
+  const keyedCipher: Cipher = {
+    encrypt: async (bytes) => `${customer.getStore() ?? "shared"}:${await cipher.encrypt(bytes)}`,
+    decrypt: (text) => cipher.decrypt(text.split(":")[1]!),
+  };
+  const inner = gdpr({ cipher: keyedCipher, schemas });
+  const publish: Plugin["publish"] = (message, next) =>
+    customer.run(String(message.data["customer"]), () => inner.publish!(message, next));
+  const pay = `ada:${await cipher.encrypt(new TextEncoder().encode('{"sum":19.90}'))}`;
+  const stored = JSON.stringify({ customer: "ada", pay });
+  const shop = await shopWithDeadLetter(stored, { plugins: [{ ...inner, publish }] });
+
+  assertExitCode(await shop.bq("dlq edit orders.dlq --yes --set note=x"));
+
+  const sent = (await shop.data("orders"))[0]!["pay"] as string;
+  assert.match(sent, /^ada:/);
+  assert.equal(text(await keyedCipher.decrypt(sent)), '{"sum":19.90}');
+});
+
 test("publish encrypts with a definition whose schema is too large to inline", async () => {
   const names = [..."abcdefgh"];
   const relations = Object.fromEntries(names.map((name) => [name, { $ref: `#/$defs/${name}` }]));
@@ -153,6 +174,12 @@ test("publish encrypts with a definition whose schema is too large to inline", a
   const shop = new Shop({ cipher, definitions: [defineMessage(ORDER, shape)] });
   assertExitCode(await shop.bq(["publish", ORDER, '{"pay":2.0}']));
   assert.equal(await sentPlaintext(shop), "2.0");
+});
+
+test("publish --dry-run accepts as many values as the config's limits allow", async () => {
+  const shop = new Shop({ options: { limits: { maxValues: 3_000_000 } } });
+  const data = `{"a":[${"0,".repeat(2_000_000)}0]}`;
+  assertExitCode(await shop.bq(["publish", ORDER, data, "--dry-run"]));
 });
 
 const EDITOR_EDITS = [

@@ -35,7 +35,7 @@ export async function readForm(c: Context): Promise<URLSearchParams> {
 /** Converts a body, which a parser may have left as text, as bytes, or as an object of fields. */
 function fieldsOf(body: unknown): URLSearchParams {
   if (typeof body === "string") return new URLSearchParams(body);
-  if (ArrayBuffer.isView(body)) return new URLSearchParams(new TextDecoder().decode(body));
+  if (body instanceof Uint8Array) return new URLSearchParams(new TextDecoder().decode(body));
   const form = new URLSearchParams();
   for (const [name, value] of Object.entries(body ?? {})) {
     // A repeated field becomes an array or, in some parsers, an object with numeric keys.

@@ -168,7 +168,7 @@ test("a parent that is restarted and also redriven runs at its deadline", () =>
 test("a parent that is restarted and also redriven runs when its timer is sent early", () =>
   withJobs({ concurrency: 4 }, async (fixture) => {
     const partStates = await restartAndRedrive(fixture, HOUR);
-    await (await planSendTimers(fixture.bq, "default")).apply();
+    await (await planSendTimers(fixture.bq, "default", { where: "id:export-7" })).apply();
     await fixture.clock.advance(12_000);
     assert.deepEqual(partStates, ["running", "running"]);
   }));

@@ -244,7 +244,7 @@ testWithService(
   async (service) => {
     await service.runAlbum();
     await service.retry({ id: "album" });
-    await (await planSendTimers(service.operator, "default")).apply();
+    await (await planSendTimers(service.operator, "default", { where: "id:album" })).apply();
     await service.bq.consume({ waitMs: 0 });
     assert.deepEqual(service.succeeded, ["good", "album"]);
   },
@@ -264,12 +264,12 @@ testWithService(
 );
 
 testWithService(
-  "a retry skips the old part of a restarted parent, which the restart has cancelled",
+  "a retry skips the old part of a restarted parent as an orphan",
   async (service) => {
     await service.runAlbum();
     // The service is up again, so this call restarts the parent with new parts, which succeed.
     await service.runAlbum();
-    assert.deepEqual((await service.plan({ queue: "photos" })).skipped, { cancelled: 1 });
+    assert.deepEqual((await service.plan({ queue: "photos" })).skipped, { orphan: 1 });
   },
 );
 

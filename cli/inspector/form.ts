@@ -5,6 +5,7 @@
  * @module
  */
 
+import { isBytes } from "@bq/core/transport";
 import type { Context } from "hono";
 import { HTTPException } from "hono/http-exception";
 
@@ -35,7 +36,7 @@ export async function readForm(c: Context): Promise<URLSearchParams> {
 /** Converts a body, which a parser may have left as text, as bytes, or as an object of fields. */
 function fieldsOf(body: unknown): URLSearchParams {
   if (typeof body === "string") return new URLSearchParams(body);
-  if (body instanceof Uint8Array) return new URLSearchParams(new TextDecoder().decode(body));
+  if (isBytes(body)) return new URLSearchParams(new TextDecoder().decode(body));
   const form = new URLSearchParams();
   for (const [name, value] of Object.entries(body ?? {})) {
     // A repeated field becomes an array or, in some parsers, an object with numeric keys.

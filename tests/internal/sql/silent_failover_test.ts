@@ -105,8 +105,9 @@ test(
       await clock.advance(60_000);
       assert.match(bq.health().reasons.join(), /cannot replace silent connections/);
     } finally {
-      await proxy.close();
+      // End the client first, or it would reconnect for its waiting queries.
       await sql.end({ timeout: 0 });
+      await proxy.close();
       await Promise.all([bq.close(), clock.advance(60_000)]);
     }
   },

@@ -42,6 +42,14 @@ export interface TimerSwap {
   readonly expected: TimerVersion | null;
   /** The timers to store, as with `put`. If the list is empty, the swap only checks `expected`. */
   readonly timers: readonly StoredTimer[];
+  /**
+   * Replaces the condition `expected: null`. The id of `timers[0]` and `otherId` must each be free,
+   * or hold a timer whose data has `bodyStart` right after its first line feed. Only a store with
+   * `~answersInOrder` gets this. If it ignores it, replacing a timer takes two more round trips.
+   *
+   * @internal
+   */
+  readonly "~replacesAlike"?: { readonly bodyStart: string; readonly otherId: string };
 }
 
 /** A request to lease due timers. */

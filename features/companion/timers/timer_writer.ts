@@ -213,27 +213,27 @@ export class TimerWriter {
   /** Makes one store call for each `put` function, and skips aborted writes. It never rejects. */
   async #writeAll(writes: readonly Write[], evenIfFull: boolean): Promise<PublishOutcome[]> {
     // An aborted write is grouped under `undefined`. The writes of a group share one outcome,
-    // apart from those that are refused.
+    // apart from those that have their own.
     const putFunctions = writes.map(({ put, signal }) => signal?.aborted ? undefined : put);
-    const refusals = new Map<VersionWrite, PublishOutcome>();
+    const ownOutcomes = new Map<VersionWrite, PublishOutcome>();
     const outcomes = new Map<Write["put"] | undefined, PublishOutcome>();
     await Promise.all([...new Set(putFunctions)].map(async (put) => {
       const batch = writes.filter((_, index) => putFunctions[index] === put);
       outcomes.set(
         put,
         put
-          ? await this.#writeBatch(batch, evenIfFull, refusals)
+          ? await this.#writeBatch(batch, evenIfFull, ownOutcomes)
           : failedOutcome(new Error("the write to the companion was aborted")),
       );
     }));
-    return putFunctions.map((put, index) => refusals.get(writes[index]!) ?? outcomes.get(put)!);
+    return putFunctions.map((put, index) => ownOutcomes.get(writes[index]!) ?? outcomes.get(put)!);
   }
 
-  /** Returns the outcome of the batch, and adds the writes that are refused to `refusals`. */
+  /** Returns the outcome of the batch, and adds stored and refused writes to `ownOutcomes`. */
   async #writeBatch(
     batch: readonly Write[],
     evenIfFull: boolean,
-    refusals: Map<VersionWrite, PublishOutcome>,
+    ownOutcomes: Map<VersionWrite, PublishOutcome>,
   ): Promise<PublishOutcome> {
     const nowMs = Math.floor(this.#host.clock.now());
     const callOptions: Omit<VersionCall, "store" | "signal"> = {
@@ -241,8 +241,9 @@ export class TimerWriter {
       evenIfFull,
       answersInOrder: this.#calls.answersInOrder,
       onRetryDropped: (retry) => this.#host.emit(retryReplacedWarning(retry)),
+      onStored: (write) => ownOutcomes.set(write, CONFIRMED),
       onRefused: (write, waitingUrn) =>
-        refusals.set(write, failedOutcome(idInUseError(waitingUrn))),
+        ownOutcomes.set(write, failedOutcome(idInUseError(waitingUrn))),
     };
     try {
       await this.#calls.call(

@@ -12,10 +12,10 @@
  * 2. The _spare_ id, which is derived from the main id, so that a publish or cancel can find it.
  * 3. Its _own_ id, which is unique. It cannot be looked up, so only the counter can outdate it.
  *
- * A publisher simply overwrites the main id (`putNew`). A handler's write must not overwrite a
- * newer version that arrives concurrently. So `putFromHandlers` reads the _holders_ (the timers now
- * stored under the first two ids), chooses a `WritePlan`, and applies it with compare-and-swap. If
- * a holder has changed in the meantime, it starts over.
+ * A publisher's write (`putNew`) must not overwrite a message with another URN, and a handler's
+ * write (`putFromHandlers`) must not overwrite a newer version. Either may arrive concurrently. So
+ * both read the _holders_ (the timers now stored under the first two ids), decide what to write,
+ * and apply that with compare-and-swap. If a holder has changed in the meantime, they start over.
  *
  * @module
  */
@@ -53,6 +53,8 @@ export interface VersionCall {
   readonly answersInOrder: boolean;
   /** Called for each retry that is dropped. */
   onRetryDropped(retry: Timer): void;
+  /** Called for a write that has taken effect, even if the rest of the call then fails. */
+  onStored(write: VersionWrite): void;
   /** Called for a write that is not stored, because a message of `waitingUrn` has its id. */
   onRefused(write: VersionWrite, waitingUrn: string): void;
 }
@@ -68,6 +70,17 @@ interface WritePlan {
   readonly swap?: TimerSwap;
   /** The retry that this plan drops, which may be the one that was to be written. */
   readonly replaces?: Timer | undefined;
+}
+
+/** The result of one try to store new timers. A timer that it does not list is tried again. */
+interface Round {
+  /** The holders before the write. Empty if they could not be read. */
+  readonly holdersById: ReadonlyMap<string, Holders>;
+  readonly stored: readonly StoredTimer[];
+  /** Timers that lost to a concurrent, newer version, and so count as stored and then replaced. */
+  readonly superseded: readonly StoredTimer[];
+  /** For each refused timer, the other URN that is waiting under its id. */
+  readonly waitingUrnsById: ReadonlyMap<string, string>;
 }
 
 /**
@@ -103,44 +116,99 @@ async function putWithOneUrnPerId(
   writes: readonly VersionWrite[],
   call: VersionCall,
 ): Promise<void> {
-  const { store, signal, evenIfFull, answersInOrder } = call;
+  const writesById = Map.groupBy(writes, ({ timer }) => timer.id);
   // The last write to an id wins.
-  const timers = [...new Map(writes.map(({ timer }) => [timer.id, timer])).values()];
-  const cancelableTimers = timers.filter(isCancelable);
-  // The read fails if the publisher has no read access. If the store answers in order, the write
-  // follows without waiting, so that both take one round trip, and a refused write is undone.
-  const holdersRead = readHolders(cancelableTimers, call).catch((): Holders[] => []);
-  if (answersInOrder) await store.put(timers, signal, evenIfFull);
-  const holdersById = new Map(
-    (await holdersRead).map((holders, index) => [cancelableTimers[index]!.id, holders]),
-  );
-  const waitingUrnsById = new Map(cancelableTimers.flatMap((timer) => {
-    const urns = (holdersById.get(timer.id) ?? []).map((holder) => holder && urnOf(holder));
-    const otherUrn = urns.find((urn) => urn !== undefined && urn !== urnOf(timer));
-    return otherUrn === undefined ? [] : [[timer.id, otherUrn] as const];
-  }));
-  const accepted = timers.filter(({ id }) => !waitingUrnsById.has(id));
-  if (!answersInOrder && accepted.length > 0) await store.put(accepted, signal, evenIfFull);
-  for (const timer of answersInOrder ? timers : []) {
-    if (waitingUrnsById.has(timer.id)) await undoWrite(timer, holdersById.get(timer.id)![0], call);
+  let unsent = [...writesById.values()].map((sameId) => sameId.at(-1)!.timer);
+  for (let isFirstRound = true; unsent.length > 0; isFirstRound = false) {
+    call.signal.throwIfAborted();
+    const { holdersById, stored, superseded, waitingUrnsById } = isFirstRound && call.answersInOrder
+      ? await swapWhileReading(unsent, call)
+      : await swapAfterReading(unsent, isFirstRound, call);
+    const doneIds = new Set([...stored, ...superseded].map(({ id }) => id));
+    for (const id of doneIds) for (const write of writesById.get(id)!) call.onStored(write);
+    for (const [id, urn] of waitingUrnsById) {
+      for (const write of writesById.get(id)!) call.onRefused(write, urn);
+    }
+    await dropReplacedRetries(stored.filter(isCancelable), holdersById, call);
+    unsent = unsent.filter(({ id }) => !doneIds.has(id) && !waitingUrnsById.has(id));
   }
-  for (const write of writes) {
-    const waitingUrn = waitingUrnsById.get(write.timer.id);
-    if (waitingUrn !== undefined) call.onRefused(write, waitingUrn);
-  }
-  await dropReplacedRetries(accepted.filter(isCancelable), holdersById, call);
 }
 
-/** Puts back the timer that `written` has replaced, or removes `written` if the id was free. */
-async function undoWrite(
-  written: StoredTimer,
-  replaced: Holder | undefined,
-  { store, signal }: VersionCall,
-): Promise<void> {
-  if (replaced?.held === undefined) return await store.remove([written], signal);
-  const { id, version, queue, data, held } = replaced;
-  const restored = { id, version, queue, data, dueAtMs: held.dueAtMs };
-  await store.swap([{ expected: written, timers: [restored] }], signal, /* evenIfFull */ true);
+/**
+ * Takes one round trip, because the store itself checks that the holders have the timer's URN. It
+ * compares only bytes, so a timer that it does not store is left for the next round to judge.
+ */
+async function swapWhileReading(timers: readonly StoredTimer[], call: VersionCall): Promise<Round> {
+  const holdersRead = readHoldersById(timers, call).catch(() => new Map<string, Holders>());
+  const swaps = timers.map((timer): TimerSwap => ({
+    expected: null,
+    timers: [timer],
+    ...(isCancelable(timer) && {
+      "~replacesAlike": {
+        bodyStart: `{"job":${JSON.stringify(urnOf(timer))},`,
+        otherId: spareIdOf(timer.id),
+      },
+    }),
+  }));
+  const stored = await applySwaps(swaps, call);
+  return { holdersById: await holdersRead, stored, superseded: [], waitingUrnsById: new Map() };
+}
+
+/** Reads the holders, and replaces those that have the timer's URN, unless they change meanwhile. */
+async function swapAfterReading(
+  timers: readonly StoredTimer[],
+  isFirstRound: boolean,
+  call: VersionCall,
+): Promise<Round> {
+  const holdersById = await readHoldersById(timers, call).catch((error) =>
+    isFirstRound ? undefined : Promise.reject(error)
+  );
+  const waitingUrnsById = new Map<string, string>();
+  if (holdersById === undefined) {
+    // A publisher may have no read access, and then cannot check the URN.
+    await call.store.put(timers, call.signal, call.evenIfFull);
+    return { holdersById: new Map(), stored: timers, superseded: [], waitingUrnsById };
+  }
+  const superseded: StoredTimer[] = [];
+  const swaps: TimerSwap[] = [];
+  for (const timer of timers) {
+    const holders: readonly (Holder | undefined)[] = holdersById.get(timer.id) ?? [];
+    const otherUrn = holders.map((holder) => holder && urnOf(holder))
+      .find((urn) => urn !== undefined && urn !== urnOf(timer));
+    if (otherUrn !== undefined) waitingUrnsById.set(timer.id, otherUrn);
+    // Giving way to a newer version keeps many publishers of one id from retrying for long.
+    else if (!isFirstRound && isNewerPublish(holders[0], timer)) superseded.push(timer);
+    else swaps.push({ expected: holders[0] ?? null, timers: [timer] });
+  }
+  return { holdersById, stored: await applySwaps(swaps, call), superseded, waitingUrnsById };
+}
+
+/** Applies swaps of one timer each, and returns the timers that are now stored. */
+async function applySwaps(
+  swaps: readonly TimerSwap[],
+  { store, signal, evenIfFull }: VersionCall,
+): Promise<StoredTimer[]> {
+  const wasApplied = swaps.length > 0 ? await store.swap(swaps, signal, evenIfFull) : [];
+  // An ordinary timer's id is unique, so only a resent copy of the same write can have taken it.
+  return swaps.map(({ timers }) => timers[0]!)
+    .filter((timer, index) => wasApplied[index] || !isCancelable(timer));
+}
+
+/** Returns true if a publisher, and not a handler, wrote `holder`, and its rank is no lower. */
+function isNewerPublish(holder: Holder | undefined, { data }: StoredTimer): boolean {
+  const waitingVersion = holder?.held?.messageVersion;
+  return waitingVersion !== undefined && !isFromHandler(holder) &&
+    rankOf(waitingVersion) >= rankOf(decodeTimer(data).messageVersion!);
+}
+
+/** Reads the holders of the cancelable timers among `timers`. */
+async function readHoldersById(
+  timers: readonly StoredTimer[],
+  call: VersionCall,
+): Promise<Map<string, Holders>> {
+  const cancelableTimers = timers.filter(isCancelable);
+  const holders = await readHolders(cancelableTimers, call);
+  return new Map(cancelableTimers.map(({ id }, index) => [id, holders[index]!]));
 }
 
 /** Removes and reports the retries that new versions have replaced. */

@@ -11,11 +11,13 @@
  */
 
 import { BabelQueue, type BabelQueueOptions, memory } from "@bq/core";
-import { companionAdmin } from "@bq/core/companion";
+import { companionAdmin, defineCompanion } from "@bq/core/companion";
 import type { Transport } from "@bq/core/transport";
 import { redis, redisCompanion } from "@bq/redis";
 import { Redis } from "ioredis";
 import assert from "node:assert/strict";
+import { encodeTimer } from "../../../features/companion/timers/timer.ts";
+import { spareIdOf } from "../../../features/companion/timers/versions.ts";
 import { createStore } from "../../../transports/redis/companion/companion.ts";
 import {
   absentRedis,
@@ -93,6 +95,52 @@ for (const query of ["", "/3?laravel=1", "?layout=zset&prefix=shop:", "?keyPrefi
       toClose.push(builtIn, explicit);
       const id = await builtIn.publish(URN, {}, DUE_IN_A_DAY);
       assert.equal(await explicit.cancel(id), true);
+    },
+  );
+}
+
+redisTest(
+  "a cancelable publish takes one round trip, even if it replaces another client's version",
+  async (_, toClose) => {
+    for (const version of [1, 2]) {
+      const { store } = createStore(broker().url);
+      const steps: string[] = [];
+      const record = <T>(name: string, call: Promise<T>): Promise<T> => {
+        steps.push(name);
+        return call.finally(() => steps.push("reply"));
+      };
+      const [find, swap] = [store.find.bind(store), store.swap.bind(store)];
+      store.find = (...args) => record("find", find(...args));
+      store.swap = (...args) => record("swap", swap(...args));
+      const bq = createClient(memory(), defineCompanion(store));
+      toClose.push(bq);
+
+      await bq.publish(URN, { version }, { ...DUE_IN_A_DAY, messageId: "a" });
+      assert.deepEqual(steps, ["find", "swap", "reply", "reply"]);
+    }
+  },
+);
+
+/** The timer id of the message `a` on the memory transport. */
+const MAIN_ID = "memory: a";
+
+for (const [where, id] of [["main", MAIN_ID], ["spare", spareIdOf(MAIN_ID)]] as const) {
+  redisTest(
+    `a body with another layout under the ${where} id admits only its own URN`,
+    async (_, toClose) => {
+      const { store } = createStore(broker().url);
+      const bq = createClient(memory(), defineCompanion(store));
+      toClose.push(bq);
+      const envelope = { meta: { id: "a", schema_version: 1 }, trace_id: "t", data: {}, job: URN };
+      const message = { body: new TextEncoder().encode(JSON.stringify(envelope)) };
+      const data = encodeTimer({ queue: "default", dueAtMs: NOW, message });
+      await store.put([timer(id, { data })], NEVER_ABORTED);
+
+      const options = { ...DUE_IN_A_DAY, messageId: "a" };
+      await assert.rejects(bq.publish(`${URN}er`, {}, options), /is waiting under its id/);
+      assert.equal((await bq.size()).timers, 0);
+      await bq.publish(URN, {}, options);
+      assert.equal((await bq.size()).timers, 1);
     },
   );
 }

@@ -590,6 +590,36 @@ const CASES: Readonly<Record<string, Case>> = {
     assert.deepEqual(await claimIds(store), ["a"]);
   },
 
+  async "concurrent cancelable publishes under one id succeed for only one URN, which then waits"(
+    _,
+    newStore,
+  ) {
+    const urns = ["urn:babel:test:a", "urn:babel:test:ab", "urn:babel:test:ab"];
+    const clients = urns.map(() =>
+      new BabelQueue(memory(), { companion: defineCompanion(newStore()), onEvent() {} })
+    );
+    const publish = (index: number, messageId: string, urn = urns[index]!): Promise<string[]> =>
+      clients[index]!.publish(urn, {}, { messageId, delayMs: 3_600_000, cancelable: true }).then(
+        () => [urn],
+        (error) => (assert.match(error.message, /is waiting under its id/), []),
+      );
+    try {
+      for (let round = 0; round < 10; round++) {
+        const id = `id${round}`;
+        // In every other round, a third URN is already waiting.
+        const earlier = round % 2 === 0 ? [] : await publish(0, id, "urn:babel:test:earlier");
+        const concurrent = await Promise.all(urns.map((_, index) => publish(index, id)));
+
+        const waitingUrns = (await Array.fromAsync(clients[0]!.peek()))
+          .map(({ body }) => JSON.parse(new TextDecoder().decode(body)).job);
+        assert.deepEqual(waitingUrns, [...new Set([...earlier, ...concurrent.flat()])]);
+        assert.equal(await clients[0]!.cancel(id), true);
+      }
+    } finally {
+      for (const bq of clients) await bq.close();
+    }
+  },
+
   async "a delayed message reaches a worker, and a cancelled one does not"(store) {
     const bq = new BabelQueue(memory(), { companion: defineCompanion(store), deadLetter: true });
     const handled: unknown[] = [];

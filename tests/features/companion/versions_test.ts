@@ -12,7 +12,9 @@
 
 import assert from "node:assert/strict";
 import type { BabelQueue } from "@bq/core";
+import type { StoredTimer } from "@bq/core/companion";
 import { idempotent, InMemoryStore, wrap } from "@bq/core/idempotency";
+import { decodeTimer } from "../../../features/companion/timers/timer.ts";
 import { test } from "../../fixtures/harness.ts";
 import { BROKERS, type Fixture, SECOND, start, URN, warningsOf, withFixture } from "./fixture.ts";
 
@@ -82,7 +84,12 @@ const LIMITED_STORES: { what: string; baseMs: number; limitStore(fixture: Fixtur
     what: "refuses retries",
     baseMs: 0,
     limitStore({ store }) {
-      store.swap = () => Promise.reject(new Error("full"));
+      const swap = store.swap.bind(store);
+      const isRetry = ({ data }: StoredTimer) => decodeTimer(data).retryOf !== undefined;
+      store.swap = (swaps, signal) =>
+        swaps.some(({ timers }) => timers.some(isRetry))
+          ? Promise.reject(new Error("full"))
+          : swap(swaps, signal);
     },
   },
 ];
@@ -298,9 +305,9 @@ test("a version from other code removes the second run's retry after the first r
 test("cancel() waits for a pending publish only if it has the same id, and rejects if its signal aborts", () =>
   withFixture(BROKERS.redis, async ({ clock, client, store }) => {
     const { bq } = client();
-    const put = store.put.bind(store);
+    const swap = store.swap.bind(store);
     await publishVersion(bq, 1, PERIOD_MS);
-    store.put = (...args) => clock.sleep(SECOND).then(() => put(...args));
+    store.swap = (...args) => clock.sleep(SECOND).then(() => swap(...args));
     void bq.publish(URN, {}, { messageId: "other", delayMs: PERIOD_MS, cancelable: true });
     await clock.advance(0);
 
@@ -357,25 +364,7 @@ test("a publisher without read permission on the store can publish and replace a
     assert.deepEqual(ran, [2]);
   }));
 
-test("a cancelable publish takes one round trip to a store that answers in order, even if it replaces a version", () =>
-  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
-    Object.defineProperties(store, { "~answersInOrder": { value: true }, place: { value: {} } });
-    const { bq } = client();
-    const put = store.put.bind(store);
-    const find = store.find.bind(store);
-    // Each call takes a second, so two calls in sequence would take two seconds.
-    store.put = (...args) => clock.sleep(SECOND).then(() => put(...args));
-    store.find = (...args) => clock.sleep(SECOND).then(() => find(...args));
-    for (const version of [1, 2]) {
-      const sinceMs = clock.now();
-      const endedAtMs = publishVersion(bq, version, PERIOD_MS).then(() => clock.now());
-      await clock.advance(5 * SECOND);
-      const durationMs = await endedAtMs - sinceMs;
-      assert.equal(durationMs, SECOND, `publishing version ${version} took ${durationMs} ms`);
-    }
-  }));
-
-test("a newer version removes every retry, even if its put() overtakes its find()", () =>
+test("a newer version removes every retry, even if its find() is slow", () =>
   withFixture(BROKERS.redis, async ({ clock, client, store }) => {
     const { bq } = client({ retry: { baseMs: 10 * SECOND } });
     const retried: number[] = [];
@@ -427,4 +416,39 @@ test("after cancel(), another URN may use a cancelable id", () =>
     await bq.cancel(ID);
     await bq.publish(OTHER_URN, {}, { messageId: ID, delayMs: SECOND, cancelable: true });
     assert.equal((await bq.size()).timers, 1);
+  }));
+
+for (const [slowVersion, fastVersion] of [[1, 2], [2, 1]] as const) {
+  test(`of two concurrent publishes the later one wins, if version ${fastVersion} is stored first`, () =>
+    withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+      const swap = store.swap.bind(store);
+      store.swap = async (swaps, signal) => {
+        const text = new TextDecoder().decode(swaps[0]!.timers[0]!.data);
+        await clock.sleep(text.includes(`"version":${slowVersion}`) ? 2 * SECOND : SECOND);
+        return swap(swaps, signal);
+      };
+      const first = publishVersion(client().bq, 1, PERIOD_MS);
+      await clock.advance(1);
+      const second = publishVersion(client().bq, 2, PERIOD_MS);
+      await Promise.all([first, second, clock.advance(5 * SECOND)]);
+
+      const timers = await Array.fromAsync(client().bq.peek());
+      const waiting = timers.map(({ body }) => JSON.parse(new TextDecoder().decode(body)).data);
+      assert.deepEqual(waiting, [{ version: 2 }]);
+    }));
+}
+
+test("a stored publish succeeds, even if the store then fails for another one of its batch", () =>
+  withFixture(BROKERS.redis, async ({ client, store }) => {
+    const { bq } = client();
+    const swap = store.swap.bind(store);
+    // The second swap of the batch loses a race, and the store is down when it is repeated.
+    store.swap = async (swaps, signal) => {
+      store.swap = () => Promise.reject(new Error("down"));
+      return [...await swap(swaps.slice(0, 1), signal), false];
+    };
+    const results = await Promise.allSettled(
+      ["a", "b"].map((messageId) => bq.publish(URN, {}, { messageId, cancelable: true })),
+    );
+    assert.deepEqual(results.map(({ status }) => status), ["fulfilled", "rejected"]);
   }));

@@ -8,7 +8,7 @@
 
 import { BabelQueue, memory } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
-import { defineCompanion, MemoryCompanionStore, type StoredTimer } from "@bq/core/companion";
+import { defineCompanion, MemoryCompanionStore, type TimerSwap } from "@bq/core/companion";
 
 const URN = "urn:babel:orders:remind";
 
@@ -16,10 +16,10 @@ class SlowStore extends MemoryCompanionStore {
   /** Called when a write has begun. */
   onWriteStart: () => void = () => {};
 
-  override async put(timers: readonly StoredTimer[]): Promise<void> {
+  override async swap(swaps: readonly TimerSwap[]): Promise<readonly boolean[]> {
     this.onWriteStart();
     await systemClock.sleep(200);
-    await super.put(timers);
+    return await super.swap(swaps);
   }
 }
 

@@ -100,11 +100,12 @@ export abstract class ScriptStore implements CompanionStore {
     signal: AbortSignal,
     evenIfFull?: boolean,
   ): Promise<readonly boolean[]> {
-    // Per swap: the id to check, its expected head, and its timer count.
-    const conditions = swaps.flatMap(({ expected, timers }) => [
+    // Per swap: the id to check, what to expect there, the timer count, and another id to check.
+    const conditions = swaps.flatMap(({ expected, timers, "~replacesAlike": alike }) => [
       (expected ?? timers[0]!).id,
-      expected ? encodeHead(expected) : MUST_NOT_EXIST,
+      alike?.bodyStart ?? (expected ? encodeHead(expected) : MUST_NOT_EXIST),
       `${timers.length}`,
+      alike?.otherId ?? "",
     ]);
     const timers = swaps.flatMap(({ timers }) => timers);
     const flags = await this.#put([`${swaps.length}`, ...conditions], timers, signal, evenIfFull);
@@ -121,7 +122,7 @@ export abstract class ScriptStore implements CompanionStore {
     return ids.map((id, index) => records[index] ? decodeRecord(id, 0, records[index]) : undefined);
   }
 
-  /** @param conditions The number of swap conditions, followed by three arguments for each. */
+  /** @param conditions The number of swap conditions, followed by four arguments for each. */
   #put(
     conditions: readonly string[],
     timers: readonly StoredTimer[],

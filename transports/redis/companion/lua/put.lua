@@ -4,7 +4,9 @@
 --         - '1' if the caller then waits for replicas, else '0'
 --         - the number of compare-and-swap conditions
 --         - for each condition: an id, the first line that its record must have ('' if it must not
---           exist), and how many of the timers, in order, are stored only if the condition holds
+--           exist), how many of the timers, in order, are stored only if the condition holds, and
+--           '' or a second id. With a second id, the condition is instead that both ids are free,
+--           or have a record whose body starts with the text given in place of the first line.
 --         - for each timer: id, 1-based number of its queue, due time, record
 -- Returns a string with '1' (holds) or '0' for each condition. If existing timers are in queues
 --         whose keys are not in KEYS, it writes nothing and returns a list of those queues.
@@ -13,19 +15,33 @@
 --@include parts/lines.lua
 --@include parts/queue_of.lua
 
+-- A message's body follows two lines: the record's head, and the timer's header.
+local function is_free_or_alike(record, body_start)
+  if not record then
+    return true
+  end
+  local header_end = string.find(record, '\n', string.find(record, '\n', 1, true) + 1, true)
+  return header_end ~= nil and string.sub(record, header_end + 1, header_end + #body_start) == body_start
+end
+
 -- Check the conditions. From here on, a timer is identified by the index of its id in ARGV.
 -- `held` collects each condition's result, and `skipped` marks the timers whose condition failed.
-local start = first + 3 + 3 * ARGV[first + 2]
+local start = first + 3 + 4 * ARGV[first + 2]
 local held, skipped, place = {}, {}, start
-for at = first + 3, start - 1, 3 do
-  local record = redis.call('HGET', timers, ARGV[at])
-  local head = record and string.sub(record, 1, string.find(record, '\n', 1, true)) or ''
+for at = first + 3, start - 1, 4 do
+  local record, expected, holds = redis.call('HGET', timers, ARGV[at]), ARGV[at + 1], false
+  if ARGV[at + 3] == '' then
+    holds = expected == (record and string.sub(record, 1, string.find(record, '\n', 1, true)) or '')
+  else
+    holds = is_free_or_alike(record, expected) and
+      is_free_or_alike(redis.call('HGET', timers, ARGV[at + 3]), expected)
+  end
   -- A client may resend a call whose reply was lost. The swap then finds its own first timer, with
   -- its unique version. That counts as success, but nothing is written again.
   local is_resent = ARGV[at + 2] ~= '0' and ARGV[place] == ARGV[at] and record == ARGV[place + 3]
-  held[#held + 1] = (head == ARGV[at + 1] or is_resent) and '1' or '0'
+  held[#held + 1] = (holds or is_resent) and '1' or '0'
   for _ = 1, tonumber(ARGV[at + 2]) do
-    skipped[place] = head ~= ARGV[at + 1]
+    skipped[place] = not holds
     place = place + 4
   end
 end

@@ -1,6 +1,6 @@
 /**
- * Tests `decide` (`runtime/delivery/decide.ts`) against each broker's decision table in
- * `docs/contract/`. Contract: C140.
+ * Tests `decide` (`runtime/delivery/decide.ts`) against a _decision table_ for each broker, which
+ * sums up that broker's rules in `docs/contract/`. Contract: C140.
  *
  * A row is the outcome of a delivery, where `1/3` means the first of three attempts. A column is a
  * set of options: `onUnknownUrn`, if set, and then `deadLetter` (`on`, `off`) or `deadLetterQueue`

@@ -1,6 +1,6 @@
 /**
  * Decides whether a worker may _drop_ a message: acknowledge it although no handler succeeded.
- * This follows the decision tables in `docs/contract/`, so that it is independent of the worker.
+ * This follows the rules in `docs/contract/`, so that it is independent of the worker.
  *
  * @module
  */

@@ -26,7 +26,7 @@ export interface ArtemisPolicyOptions {
  * @param options Whether the broker can delay messages.
  * @returns The frozen policy.
  */
-// The values follow the decision table in `docs/contract/artemis.md`. Contract: X12–X16.
+// The values follow the rules in `docs/contract/artemis.md`. Contract: X12–X16.
 export function artemisPolicy(options: ArtemisPolicyOptions = {}): SettlementPolicy {
   const { scheduler = true } = options;
   return Object.freeze({

@@ -24,7 +24,7 @@ export interface KafkaPolicyOptions {
  * @param options `tiers`: whether retry tiers are configured.
  * @returns The frozen policy.
  */
-// The values follow the decision table in docs/contract/kafka.md. Contract: K14, K25, K50–K54.
+// The values follow the rules in docs/contract/kafka.md. Contract: K14, K25, K50–K54.
 export function kafkaPolicy(options: KafkaPolicyOptions): SettlementPolicy {
   const { tiersMs = [] } = options;
   return Object.freeze({

@@ -100,7 +100,7 @@ export type WriteFailedRule =
   };
 
 /** The settlement rules of one transport instance. The object is frozen. */
-// The values come from each broker's decision table in `docs/contract/`.
+// The values come from each broker's rules in `docs/contract/`.
 export interface SettlementPolicy {
   /** The broker's name, plus its mode if that changes the rules. Used only in messages. */
   readonly broker: string;

@@ -15,7 +15,7 @@ import type { SettlementPolicy } from "../kit/mod.ts";
  * @returns The frozen policy.
  * @internal Applications use `memory().policy`.
  */
-// These values implement the decision table in docs/contract/memory.md. Contract: M1–M4.
+// These values implement the rules in docs/contract/memory.md. Contract: M1–M4.
 export function memoryPolicy(): SettlementPolicy {
   return Object.freeze({
     broker: "memory",

@@ -54,7 +54,7 @@ export interface RabbitmqPolicyOptions {
  * @param options How the broker delays messages, and whether the worker may prefetch.
  * @returns The frozen policy.
  */
-// This implements the decision table in docs/contract/rabbitmq.md. Contract: Q7–Q14.
+// This implements the rules in docs/contract/rabbitmq.md. Contract: Q7–Q14.
 export function rabbitmqPolicy(
   { brokerDelays = true, delayExchange = false, looksAhead = true }: RabbitmqPolicyOptions = {},
 ): SettlementPolicy {

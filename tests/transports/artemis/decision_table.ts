@@ -1,5 +1,5 @@
 /**
- * Defines the tests of the decision table in `docs/contract/artemis.md`, which
+ * Defines the tests of the settlement rules in `docs/contract/artemis.md`, which
  * `transports/artemis/policy.ts` implements. They run on Artemis and on other AMQP 1.0 brokers.
  *
  * Each test gives one kind of message to workers with different _setups_ (options), and checks the

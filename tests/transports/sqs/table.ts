@@ -1,5 +1,5 @@
 /**
- * Tests the decision table in `docs/contract/sqs.md`, which says how a worker settles each kind of
+ * Tests a decision table from `docs/contract/sqs.md`, which says how a worker settles each kind of
  * message (`transports/sqs/subscription.ts`). A _row_ is a kind of message, a _column_ is a client
  * configuration, and a _cell_ is the expected result. Contract: S6, S20, S21, S23, S24, S25, S28,
  * S32.

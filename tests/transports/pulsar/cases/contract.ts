@@ -1,5 +1,5 @@
 /**
- * Tests `transports/pulsar/` against the rules and the decision table in `docs/contract/pulsar.md`.
+ * Tests `transports/pulsar/` against the rules in `docs/contract/pulsar.md`.
  * `fixture.send` and `fixture.take` use an independent client, so they show what is on the broker.
  *
  * A worker retries a message by publishing a _copy_, and dead-letters it by publishing a _record_.

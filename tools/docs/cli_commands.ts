@@ -16,6 +16,16 @@ export const REFERENCE_PAGE: URL = new URL("../../docs/reference/cli.md", import
 const START_MARKER = '[generated-start]: # "Edit the commands in cli/, then run deno task doc:cli"';
 const END_MARKER = "[generated-end]: #";
 
+/** An option is explained once, under "Shared options", if this many commands have it. */
+const MIN_SHARING_COMMANDS = 4;
+
+/** An argument or an option of a command. */
+interface Parameter {
+  readonly name: string;
+  /** Its item in a Markdown list. A list is used because the formatter would realign a table. */
+  readonly item: string;
+}
+
 /** Returns the definition of `bq`, without reading a config or connecting to a broker. */
 export function defineProgram(): CommandUnknownOpts {
   const discard = { write: () => true, on: () => {} };
@@ -60,38 +70,74 @@ export function withCurrentCommands(page: string): string {
     throw new Error(`The page must contain '${START_MARKER}', followed by '${END_MARKER}'`);
   }
   const program = defineProgram();
+  const commands = listCommands(program);
+  const sharedItems = findSharedItems(commands);
   const blocks = [
     START_MARKER,
     "### Global options",
-    renderParameters(program),
-    ...listCommands(program).flatMap(renderCommand),
+    listOptions(program).map(({ item }) => item).join("\n"),
+    "### Shared options",
+    sharedItems.join("\n"),
+    ...commands.flatMap((command) => renderCommand(command, sharedItems)),
   ];
   return `${page.slice(0, start)}${blocks.join("\n\n")}\n\n${page.slice(end)}`;
 }
 
-function renderCommand(command: CommandUnknownOpts): string[] {
+/**
+ * Returns the items of the options that many commands describe in the same words. If an option has
+ * several such wordings, as `--max` does, only the most frequent is shared.
+ */
+function findSharedItems(commands: readonly CommandUnknownOpts[]): string[] {
+  const options = commands.flatMap(listOptions);
+  return [...Map.groupBy(options, ({ name }) => name).values()].flatMap((uses) => {
+    const wordings = [...Map.groupBy(uses, ({ item }) => item)];
+    const [item, sameUses] = wordings.toSorted(([, a], [, b]) => b.length - a.length)[0]!;
+    return sameUses.length >= MIN_SHARING_COMMANDS ? [item] : [];
+  });
+}
+
+function renderCommand(command: CommandUnknownOpts, sharedItems: readonly string[]): string[] {
   const name = fullNameOf(command);
   const description = command.description().replace(/^./, (letter) => letter.toUpperCase());
   const aliases = command.aliases().map((alias) => ` Alias: \`${alias}\`.`).join("");
+  const { own = [], shared = [] } = Object.groupBy(
+    [...listArguments(command), ...listOptions(command)],
+    ({ item }) => sharedItems.includes(item) ? "shared" : "own",
+  );
+  const items = own.map(({ item }) => item);
+  if (shared.length > 0) {
+    const names = shared.map(({ name }) => `\`${name}\``).join(", ");
+    items.push(`- [Shared](#shared-options): ${names}`);
+  }
   const [example = ""] = captureExamples(command);
   return [
     `### \`${name}\``,
     `\`bq ${name} ${command.usage()}\``,
     `${toMarkdown(description)}.${aliases}`,
-    renderParameters(command),
-    ["```sh", example, "```"].join("\n"),
+    items.join("\n"),
+    // An example without arguments would only repeat the heading.
+    example === `bq ${name}` ? "" : ["```sh", example, "```"].join("\n"),
   ].filter((block) => block !== "");
 }
 
-/** Renders the arguments and flags as a list, because the formatter would realign a table. */
-function renderParameters(command: CommandUnknownOpts): string {
+function listArguments(command: CommandUnknownOpts): Parameter[] {
   const help = command.createHelp();
-  const item = (term: string, text: string): string => `- \`${term}\`: ${toMarkdown(text)}`;
-  const argumentItems = help.visibleArguments(command)
-    .map((argument) => item(argument.name(), help.argumentDescription(argument)));
-  const optionItems = command.options.filter((option) => !option.hidden)
-    .map((option) => item(option.flags, help.optionDescription(option)));
-  return [...argumentItems, ...optionItems].join("\n");
+  return help.visibleArguments(command).map((argument) => ({
+    name: argument.name(),
+    item: renderItem(argument.name(), help.argumentDescription(argument)),
+  }));
+}
+
+function listOptions(command: CommandUnknownOpts): Parameter[] {
+  const help = command.createHelp();
+  return command.options.filter((option) => !option.hidden).map((option) => ({
+    name: option.long ?? option.flags,
+    item: renderItem(option.flags, help.optionDescription(option)),
+  }));
+}
+
+function renderItem(term: string, text: string): string {
+  return `- \`${term}\`: ${toMarkdown(text)}`;
 }
 
 /** Turns flags, quoted text, URLs, and words that Markdown or Vue would interpret into inline code. */

@@ -3,6 +3,7 @@
  *
  * An edit is refused if the config's `cipher` decrypts the old value, or if a field seems to lose
  * its encryption, as with a `<customer>:<base64>` value or a plugin with `encrypt: false`.
+ * So is clear text in an array's item, if the same field looks encrypted in the other items.
  * `--not-encrypted` skips these checks, for a value that is only a key or a token.
  *
  * @module
@@ -10,7 +11,7 @@
 
 import { DependencyError, type JsonObject } from "@bq/core";
 import type { Cipher } from "@bq/core/gdpr";
-import { arrayValuesByField, type Position, positionIn, ROOT } from "../text/fields.ts";
+import { arrayValuesByField, type Position, positionIn, ROOT, walk } from "../text/fields.ts";
 import { isCiphertext } from "../text/secrets.ts";
 
 /** The versions that a payload, or one of its fields, goes through during an edit. */
@@ -46,12 +47,14 @@ export async function assertKeepsCiphertexts(stages: EditStages, cipher: Cipher)
 export function assertNoClearText(stages: EditStages): void {
   // Without a schema for the URN, nothing tells a ciphertext from a token that resembles one.
   const hasMarks = stages.decrypted !== stages.original;
-  const losesEncryption = ({ original, decrypted, stored }: Replacement): boolean => {
-    if (decrypted !== original) return true;
-    return looksEncrypted(original) && !looksEncrypted(stored) &&
-      (!hasMarks || original.includes(":"));
-  };
-  const suspects = findReplacements(stages, ROOT).filter(losesEncryption);
+  const mayBeCiphertext = (value: unknown): boolean =>
+    looksEncrypted(value) && (!hasMarks || String(value).includes(":"));
+  const losesEncryption = ({ original, decrypted, stored }: Replacement): boolean =>
+    decrypted !== original || (mayBeCiphertext(original) && !looksEncrypted(stored));
+  const suspects = [
+    ...findReplacements(stages, ROOT).filter(losesEncryption),
+    ...findClearSiblings(stages, mayBeCiphertext),
+  ];
   if (suspects.length === 0) return;
   // An item that has only moved to a ciphertext's index was already stored as clear text.
   const oldValues = arrayValuesByField(stages.original);
@@ -62,6 +65,40 @@ export function assertNoClearText(stages: EditStages): void {
       "'bq dlq edit' with a config that encrypts the field, or with --not-encrypted if clear " +
       "text is intended",
   );
+}
+
+/** Finds clear values in arrays whose _siblings_, the old items' values, were all encrypted. */
+function findClearSiblings(
+  { original, edited, stored }: EditStages,
+  mayBeCiphertext: (value: unknown) => boolean,
+): (Position & { readonly stored: unknown })[] {
+  const isEncryptedByGroup = new Map<string, boolean>();
+  for (const [value, at] of walk(original)) {
+    if (value === null) continue;
+    for (const group of siblingGroupsOf(at)) {
+      isEncryptedByGroup.set(
+        group,
+        isEncryptedByGroup.get(group) !== false && mayBeCiphertext(value),
+      );
+    }
+  }
+  const editedValues = new Set(Array.from(walk(edited), ([value]) => value));
+  return [...walk(stored)].flatMap(([value, at]) => {
+    const isNewlyEncrypted = typeof value === "string" && !editedValues.has(value);
+    const isClear = value !== null && !isNewlyEncrypted && !looksEncrypted(value);
+    const hasEncryptedSiblings = siblingGroupsOf(at).some((group) => isEncryptedByGroup.get(group));
+    return isClear && hasEncryptedSiblings ? { ...at, stored: value } : [];
+  });
+}
+
+/**
+ * Names the groups of siblings that a position belongs to. An array inside an item may be a tuple,
+ * so its values are also grouped by their index.
+ */
+function siblingGroupsOf({ path, field, isInArray }: Position): string[] {
+  if (!isInArray) return [];
+  const mayBeInTuple = /\[\].*\[\]$/s.test(field);
+  return mayBeInTuple ? [field, field + path.slice(path.lastIndexOf("."))] : [field];
 }
 
 function findReplacements(stages: EditStages<unknown>, at: Position): Replacement[] {

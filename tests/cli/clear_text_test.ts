@@ -90,3 +90,61 @@ test("the inspector refuses an edit of a ciphertext with a key id", async () => 
   assert.equal(plan.status, 400);
   assert.match(visibleText(plan), /data\.phone looks encrypted/);
 });
+
+const WITH_KEY_ID = `7:${TOKEN}`;
+const NEW_ITEMS = [
+  {
+    what: "clear text in a field that is encrypted in the other items",
+    old: { email: WITH_KEY_ID },
+    added: { email: "bo@example.com" },
+    refusedPath: "data.to.1.email",
+  },
+  {
+    what: "an object in a field that is encrypted in the other items",
+    old: { address: WITH_KEY_ID },
+    added: { address: { city: "Bonn" } },
+    refusedPath: "data.to.1.address",
+  },
+  { what: "clear text after ciphertexts", old: WITH_KEY_ID, added: "bo", refusedPath: "data.to.1" },
+  {
+    what: "clear text at a tuple's encrypted index",
+    old: [1, WITH_KEY_ID],
+    added: [2, "bo@example.com"],
+    refusedPath: "data.to.1.1",
+  },
+  { what: "null in the encrypted field", old: { email: WITH_KEY_ID }, added: { email: null } },
+  { what: "only unencrypted fields", old: { id: 1, email: WITH_KEY_ID }, added: { id: 2 } },
+  { what: "a ciphertext", old: { email: WITH_KEY_ID }, added: { email: `8:${TOKEN}` } },
+];
+
+for (const { what, old, added, refusedPath } of NEW_ITEMS) {
+  test(`the inspector ${refusedPath ? "refuses" : "accepts"} a new item with ${what}`, async () => {
+    const visit = new Visit();
+    await visit.fail(1, { to: [old] });
+    const text = JSON.stringify({ to: [old, added] });
+    const plan = await visit.post("/plan?queue=orders", { action: "edit", text });
+    const [, path] = /(data[\w.]+) looks encrypted/.exec(visibleText(plan)) ?? [];
+    assert.equal(path, refusedPath);
+    assert.equal(plan.status === 400, refusedPath !== undefined);
+  });
+}
+
+const APPENDS = [
+  { what: "without a cipher", flags: [], isRefused: true },
+  { what: "with --not-encrypted", flags: ["--not-encrypted"], isRefused: false },
+];
+
+for (const { what, flags, isRefused } of APPENDS) {
+  test(`dlq edit ${what} ${isRefused ? "refuses" : "accepts"} clear text after ciphertexts`, async () => {
+    const store = new MemoryStore();
+    const visit = new Visit({}, memory({ store }));
+    await visit.fail(1, { to: [TOKEN] });
+    const cwd = folderWithConfig({ transport: () => memory({ store }) });
+
+    const command = ["dlq", "edit", "orders.dlq", "--yes", "--set", "to.1=bo", ...flags];
+    const { stderr } = await runBq(command, { cwd });
+
+    assert.equal(/data\.to\.1 looks encrypted/.test(stderr), isRefused, stderr);
+    assert.equal((await visit.bodies("orders")).length, isRefused ? 0 : 1);
+  });
+}

@@ -106,6 +106,14 @@ for (const { what, change, error } of REFUSED) {
   });
 }
 
+test("the editor refuses a new tuple with clear text where the other tuples have masks", async () => {
+  const visit = new Visit();
+  await visit.fail(1, { to: [[ADA.name, ADA.iban]] });
+  const answer = await edit(visit, ({ to }) => to.push(["Bob", "DE02"]));
+  assert.equal(answer.status, 400);
+  assert.match(visibleText(answer), /data.to.1.1 looks encrypted/);
+});
+
 for (const iban of ["[encrypted]", "[encrypted 1]"]) {
   test(`a patch cannot use ${iban} in an array`, async () => {
     const visit = new Visit();

@@ -64,7 +64,7 @@ interface LongInteger {
  * wants. It does not change `payload`.
  *
  * @throws {InvalidPayloadError} naming the first violation. If the schema would accept only a
- *   rounded integer, the error says so.
+ *   rounded integer, or rounds one itself, the error says so.
  */
 export async function validateFittingIntegers(
   definition: MessageDefinition<unknown, unknown>,
@@ -90,7 +90,8 @@ export async function validateFittingIntegers(
   }
   const output = outputOf(definition, result);
   // A schema may insist on a number, and then convert it. That is exact if a number was sent.
-  const changed = findCoerced(switchable, output).find((item) => !item.arrivedAsNumber);
+  const changed = findCoerced(switchable, output).find((item) => !item.arrivedAsNumber) ??
+    findRounded(integers, data, output);
   if (changed) throw lostDigitsError(definition, changed);
   return output;
 }
@@ -179,6 +180,33 @@ function findCoerced(integers: readonly LongInteger[], output: unknown): LongInt
   if (atRisk.length === 0) return atRisk;
   const outputValues = reachableValues(output);
   return atRisk.filter(({ exact }) => outputValues.has(BigInt(Number(exact))));
+}
+
+/**
+ * Returns an integer that the schema has converted to a number with other digits, as
+ * `z.coerce.number()` does. A transform may move the number, so it also counts elsewhere in the
+ * output, unless another field explains it or the output still has the exact integer.
+ */
+function findRounded(
+  integers: readonly LongInteger[],
+  input: unknown,
+  output: unknown,
+): LongInteger | undefined {
+  const atRisk = integers.filter(({ exact }) => !printsAlike(exact));
+  if (atRisk.length === 0) return undefined;
+  const outputValues = reachableValues(output);
+  const suspects = atRisk.filter(({ exact }) => outputValues.has(Number(exact)));
+  if (suspects.length === 0) return undefined;
+  const sentNumbers = new Set(reachableValues(input));
+  for (const { exact } of integers) if (printsAlike(exact)) sentNumbers.add(Number(exact));
+  return suspects.find(({ exact, location }) =>
+    valueAt(output, location) === Number(exact) ||
+    (!sentNumbers.has(Number(exact)) && !outputValues.has(exact))
+  );
+}
+
+function valueAt(root: unknown, location: Location | undefined): unknown {
+  return location ? Object(valueAt(root, location.outer))[location.key] : root;
 }
 
 /** Returns a value and everything in it. A set's iterator also visits what is added meanwhile. */

@@ -67,6 +67,7 @@ import {
 import {
   checkDelivery,
   checkPublish,
+  checkRegistryDelivery,
   hasMarkOutsidePlugins,
   type PluginEncryption,
 } from "./refusals.ts";
@@ -108,9 +109,9 @@ export interface GdprOptions<Schemas = SchemaProvider>
  * cannot be decrypted is retried or dead-lettered like any failure. Decrypted values are removed
  * from the errors of handlers and schemas.
  *
- * A publish is rejected if a mark cannot be applied, if its definition marks a field that `schemas`
- * does not, or if it would send a field that the definition neither declares nor passes on to
- * handlers. `allowUnencrypted` waives the last two.
+ * A publish is rejected if a mark cannot be applied, if its definition or the `schema` plugin marks
+ * a field that `schemas` does not, or if it would send a field that the definition neither declares
+ * nor passes on to handlers. `allowUnencrypted` waives the last two.
  *
  * Register it last: the other plugins then see ciphertext in `handle`, and plaintext in `publish`.
  *
@@ -177,6 +178,8 @@ export function gdpr(
   // known good value, to tell an outage from a bad message. A message's fields share that test.
   const outageAwareCipher = new OutageAwareCipher(cipher);
   const marksBySchema = new WeakMap<MarkedSchema, Marks>();
+  // Saves a second call to the provider when a delivery is compared with the `schema` plugin's marks.
+  const deliveryMarksByUrn = new Map<string, Marks | undefined>();
   const warnOnce = new Once();
   const warn = (message: string): void => catchRejection("gdpr onWarning", onWarning(message));
   const listedUrns = builtInUrns(schemaProvider);
@@ -221,6 +224,7 @@ export function gdpr(
     next: (data?: unknown) => Promise<void>,
   ): Promise<void> => {
     const marks = await loadMarks(ctx.urn);
+    deliveryMarksByUrn.set(ctx.urn, marks);
     // Our schema may misspell a mark that is correct in the producer's copy. The handler would then
     // get ciphertext. The message is not at fault, and a `DependencyError` costs it no attempt.
     const misspeltMark = marks?.faults.find(({ kind }) => kind === "misspelt");
@@ -317,6 +321,9 @@ export function gdpr(
     mayHideFields,
     findHiddenFields,
     loadMarks,
+    recallMarks: (urn) =>
+      deliveryMarksByUrn.has(urn) ? Promise.resolve(deliveryMarksByUrn.get(urn)) : loadMarks(urn),
+    checkRegistryDelivery,
     checkPublish: async (urn, data, origin) => {
       // An unmarked publish must not depend on the provider of a plugin that only decrypts.
       if (!hasMarkOutsidePlugins(urn, origin)) return;

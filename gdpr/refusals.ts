@@ -14,6 +14,7 @@ import { isExportOf } from "../features/schema/standard.ts";
 import {
   type Encryption,
   type FieldKeys,
+  type MarkSupport,
   markSupportOf,
   type MessageOrigin,
   missingPluginError,
@@ -23,12 +24,15 @@ import { isMarked, marksOfValidator } from "./definition_marks.ts";
 import { hasField } from "./hidden_fields.ts";
 import { formatKeys, keysOf, type MarkedValue, markedValues, pathOf } from "./marked_values.ts";
 import type { Marks } from "./places.ts";
+import { registryValues, schemasOtherThan } from "./registry_marks.ts";
 import { hasUndeclaredShape, jsonTypeOf } from "./shapes.ts";
 
 /** The role of a `gdpr` plugin, with the member that the client's other `gdpr` plugins use. */
 export interface PluginEncryption extends Encryption {
   /** Returns the marks of a URN's schema, or `undefined` if the plugin has no such schema. */
   loadMarks(urn: string): Promise<Marks | undefined>;
+  /** Like `loadMarks`, but reuses the result from the URN's latest delivery. */
+  recallMarks(urn: string): Promise<Marks | undefined>;
 }
 
 /** A message as one `gdpr` plugin sees it. */
@@ -54,7 +58,7 @@ export function hasMarkOutsidePlugins(
   { definition, plugins }: MessageOrigin,
 ): boolean {
   return (definition !== undefined && isMarked(definition.schema)) ||
-    markSupportOf(plugins, urn).isMarkedInRegistry;
+    markSupportOf(plugins, urn).registrySchemas.length > 0;
 }
 
 /**
@@ -71,7 +75,7 @@ export function checkPublish(
   const validator = otherValidatorOf(message);
   const mayVoidMark = escapedFields.length > 0 || Boolean(origin?.hiddenFields?.length) ||
     (validator !== undefined && isMarked(validator)) ||
-    (marks === undefined && markSupportOf(origin?.plugins ?? [], urn).isMarkedInRegistry);
+    schemasOtherThan(marks, markSupportOf(origin?.plugins ?? [], urn).registrySchemas).length > 0;
   return mayVoidMark ? refuseUncoveredFields(message, escapedFields) : undefined;
 }
 
@@ -80,14 +84,14 @@ async function refuseUncoveredFields(
   escapedFields: readonly MarkedValue[],
 ): Promise<void> {
   const { urn, origin, plugin } = message;
-  const { isWaived, isMarkedInRegistry, encryptions } = markSupportOf(origin?.plugins ?? [], urn);
+  const { isWaived, registrySchemas, encryptions } = markSupportOf(origin?.plugins ?? [], urn);
   if (isWaived) return;
   const coverage = new Coverage(message, encryptions);
   // Each plugin checks its own marks. The first one to see the data also checks the rest.
   const isFirst = plugin === (encryptions.find(({ encrypts }) => encrypts) ?? encryptions[0]);
   const validator = isFirst ? otherValidatorOf(message) : undefined;
   const needsSchema = isFirst && message.marks === undefined &&
-    (isMarkedInRegistry || (validator !== undefined && isMarked(validator)));
+    (registrySchemas.length > 0 || (validator !== undefined && isMarked(validator)));
   if (needsSchema && !await coverage.isUrnKnown()) throw missingPluginError("publish", urn, true);
   if (validator && hasUnlocatedMark(validator) && !await coverage.hasAnyMark()) {
     throw new BabelQueueError("invalid_option", `Cannot publish '${urn}': ${UNLISTED_MARKS}`);
@@ -100,13 +104,14 @@ async function refuseUncoveredFields(
       if (hasUndeclaredShape(field, definitionMarks.graph)) suspects.push(field);
     });
     const field = await coverage.findUncovered(fields, keysOf);
-    if (field !== undefined) {
-      throw new BabelQueueError(
-        "invalid_option",
-        `Cannot publish '${urn}': ${describeUnlistedMark(field)}. See ` +
-          "docs/guides/gdpr.md#add-a-mark-later",
-      );
-    }
+    if (field !== undefined) throw unlistedMarkError(urn, describeUnlistedMark(field));
+  }
+
+  const otherSchemas = isFirst ? schemasOtherThan(message.marks, registrySchemas) : [];
+  if (otherSchemas.length > 0) {
+    const fields = registryValues(otherSchemas, message.readData());
+    const field = await coverage.findUncovered(fields, keysOf);
+    if (field !== undefined) throw unlistedMarkError(urn, describeRegistryMark(field));
   }
 
   const escaped = suspects.length > 0 && await coverage.findUncovered(suspects, keysOf);
@@ -158,6 +163,26 @@ export function checkDelivery(message: CheckedMessage): Promise<void> | undefine
   });
 }
 
+/** Rejects if the `schema` plugin marks a field that no plugin has decrypted, whatever its value. */
+export async function checkRegistryDelivery(
+  urn: string,
+  data: unknown,
+  { registrySchemas, encryptions }: MarkSupport,
+): Promise<void> {
+  const pluginMarks: (Marks | undefined)[] = [];
+  let schemas = registrySchemas;
+  for (const plugin of encryptions as readonly PluginEncryption[]) {
+    const marks = await plugin.recallMarks(urn);
+    pluginMarks.push(marks);
+    schemas = schemasOtherThan(marks, schemas);
+  }
+  const uncovered = registryValues(schemas, data).find((field) =>
+    !pluginMarks.some((marks) => covers(marks, keysOf(field)))
+  );
+  if (uncovered === undefined) return;
+  throw new DecryptError(`Cannot decrypt '${urn}': ${describeRegistryMark(uncovered)}`);
+}
+
 /** Returns true if a validator has a mark, but no export that says which field it is on. */
 function hasUnlocatedMark(validator: StandardSchema): boolean {
   return marksOfValidator(validator) === undefined && isMarked(validator);
@@ -166,6 +191,18 @@ function hasUnlocatedMark(validator: StandardSchema): boolean {
 function describeUnlistedMark(field: MarkedValue): string {
   return `its definition marks '${pathOf(field)}' for encryption, but no schema of gdpr() does. ` +
     `Put this definition or its mark in 'schemas', ${WAIVER}`;
+}
+
+function describeRegistryMark(field: MarkedValue): string {
+  return `its schema in schema() marks '${pathOf(field)}' for encryption, but no schema of ` +
+    `gdpr() does. Put this mark in the 'schemas' of gdpr(), ${WAIVER}`;
+}
+
+function unlistedMarkError(urn: string, description: string): Error {
+  return new BabelQueueError(
+    "invalid_option",
+    `Cannot publish '${urn}': ${description}. See docs/guides/gdpr.md#add-a-mark-later`,
+  );
 }
 
 /** Returns the validator of the message's definition, unless the plugin's schema came from it. */

@@ -13,6 +13,8 @@ import { orUndefined } from "../core/thrown.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import { isDefinition, type MessageDefinition, queueOf } from "../runtime/api/message.ts";
 import type { PublishOptions } from "../runtime/api/publish_options.ts";
+import type { StoreWrite } from "../runtime/publish/publisher.ts";
+import { InMemoryOutboxStore } from "./memory_store.ts";
 import { Neighbours } from "./neighbours.ts";
 import type {
   OutboxDetails,
@@ -110,7 +112,7 @@ export class Outbox {
     }
     let hasSaveStarted = false;
     let reservation: OutboxReservation | undefined;
-    const messageIdPromise = this.#bq.internals.publishInto(
+    const messageIdPromise = this.#publishInto(
       async ({ body, queue, key, headers, delayMs }) => {
         hasSaveStarted = true;
         const details = { key, headers, delayMs };
@@ -170,7 +172,7 @@ export class Outbox {
     }
     // Plugins decide how often the callback runs, so check afterwards that it ran exactly once.
     const statements: Omit<OutboxStatement, "id">[] = [];
-    const id = await this.#bq.internals.publishInto(
+    const id = await this.#publishInto(
       ({ body, queue, ...details }) => {
         statements.push(buildStatement(decoder.decode(body), queue, omitUndefined(details)));
         return Promise.resolve();
@@ -185,6 +187,18 @@ export class Outbox {
       `Cannot create a statement: the plugins produced ${statements.length} messages, ` +
         "but a statement must contain exactly one",
     );
+  }
+
+  /** Publishes into the store. Even on `memory()`, a database must not get marked fields in clear. */
+  #publishInto(
+    write: StoreWrite,
+    message: string | MessageDefinition<unknown, unknown>,
+    data: unknown,
+    options: PublishOptions | undefined,
+  ): Promise<string> {
+    const leavesProcess = !(this.#store instanceof InMemoryOutboxStore);
+    const storeWrite: StoreWrite = Object.assign(write, { leavesProcess });
+    return this.#bq.internals.publishInto(storeWrite, message, data, options);
   }
 
   #reserveRow(

@@ -153,7 +153,6 @@ export class BabelQueue implements AsyncDisposable {
     this.#deadlines = new Deadlines(clock);
     this.#connection = new Connection(transport, clock, random, this.#hub);
     const connection = this.#connection;
-    const deadlines = this.#deadlines;
     const emit = (event: BabelQueueEvent): void => this.#hub.emit(event);
     const companion = this.#options.companion
       ? companionSlot(this.#options.companion, {
@@ -169,7 +168,8 @@ export class BabelQueue implements AsyncDisposable {
     this.#inspection = { transport, connection, clock, companion };
     this.#publisher = new Publisher({
       ...this.#inspection,
-      deadlines,
+      deadlines: this.#deadlines,
+      router: this.#router,
       queue,
       limits,
       hub: this.#hub,

@@ -16,8 +16,8 @@ const MAX_WARNINGS = 1_000;
 
 /** Validates payloads, and warns once per schema about rules that the validator ignores. */
 export class Checker {
-  /** The URNs whose latest schema marks a field for encryption. */
-  readonly markedUrns: Set<string> = new Set();
+  /** Each URN's latest schema, if that marks a field for encryption. */
+  readonly markedSchemas: Map<string, JsonSchema> = new Map();
   readonly #provider: SchemaProvider;
   readonly #warn: (message: string) => void;
   /** The schemas that were inspected, and whether each has a mark. */
@@ -33,15 +33,15 @@ export class Checker {
     this.#warn = warn;
   }
 
-  /** Updates `markedUrns`, and warns once if the schema has rules that the validator ignores. */
+  /** Updates `markedSchemas`, and warns once about rules that the validator ignores. */
   inspect(urn: string, schema: JsonSchema): void {
     if (!this.#inspectedSchemas.has(schema)) {
       // The quick search also finds marks in unused definitions, which `hasMarks` ignores.
       this.#inspectedSchemas.set(schema, containsMark(schema) && hasMarks(schema));
       this.#warnOfUncheckedRules(urn, schema);
     }
-    if (this.#inspectedSchemas.get(schema)) this.markedUrns.add(urn);
-    else this.markedUrns.delete(urn);
+    if (this.#inspectedSchemas.get(schema)) this.markedSchemas.set(urn, schema);
+    else this.markedSchemas.delete(urn);
   }
 
   #warnOfUncheckedRules(urn: string, schema: JsonSchema): void {
@@ -60,7 +60,7 @@ export class Checker {
   async check(urn: string, data: unknown): Promise<string | null> {
     const schema = await fetchSchema(this.#provider, urn);
     if (schema === undefined) {
-      this.markedUrns.delete(urn);
+      this.markedSchemas.delete(urn);
       return null;
     }
     this.inspect(urn, schema);

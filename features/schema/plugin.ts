@@ -25,8 +25,8 @@ import { toProvider } from "./standard.ts";
  * data is retried or dead-lettered like any other failure. If the provider itself fails, the worker
  * backs off without using up an attempt.
  *
- * If a schema marks a field with `x-gdpr-sensitive`, the client also needs the plugin `gdpr` or
- * `allowUnencrypted` for that URN.
+ * If a schema marks a field with `x-gdpr-sensitive`, the client also needs a `gdpr` plugin that
+ * marks that field, or `allowUnencrypted` for that URN.
  *
  * @param schemas A provider, or definitions whose schemas can be exported as JSON Schema.
  * @param options Where to send warnings.
@@ -80,7 +80,7 @@ export function schema(
   return {
     name: "schema",
     // Lets the client refuse a marked message that no `gdpr` plugin would encrypt.
-    ...markRole({ markedUrns: checker.markedUrns }),
+    ...markRole({ markedSchemas: checker.markedSchemas }),
     async check(urn, data) {
       const violation = await checker.check(urn, data);
       if (violation !== null) throw new InvalidPayloadError(urn, violation);

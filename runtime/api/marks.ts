@@ -11,7 +11,7 @@
  * @module
  */
 
-import { BabelQueueError } from "../../core/errors.ts";
+import { BabelQueueError, DecryptError } from "../../core/errors.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import type { MessageDefinition, StandardSchema } from "./message.ts";
 import { MARK_ROLE, type Plugin } from "./plugin.ts";
@@ -22,12 +22,15 @@ export const MARK = "x-gdpr-sensitive";
 /** The names and indexes that lead from a payload's root to one of its values. */
 export type FieldKeys = readonly (string | number)[];
 
+/** A JSON Schema from the _registry_, which is the provider of the `schema` plugin. */
+export type RegistrySchema = { readonly [keyword: string]: unknown };
+
 /** What a plugin stores under `MARK_ROLE`. */
 export interface MarkRole {
   /** The URNs of `allowUnencrypted`. */
   readonly allowedUrns?: ReadonlySet<string>;
-  /** The URNs whose schemas had a mark when the `schema` plugin last read them. */
-  readonly markedUrns?: ReadonlySet<string>;
+  /** The schemas that had a mark when the `schema` plugin last read them, by URN. */
+  readonly markedSchemas?: ReadonlyMap<string, RegistrySchema>;
   readonly encryption?: Encryption;
   /** The `gdpr` plugin's cipher. The command-line tool calls it to keep the literals of numbers. */
   readonly cipher?: unknown;
@@ -47,11 +50,16 @@ export interface Encryption {
   findHiddenFields(schema: StandardSchema, data: unknown, output: unknown): FieldKeys[];
   /** Throws if a publish would void a mark. A plugin that encrypts does this in its own hook. */
   checkPublish(urn: string, data: unknown, origin: MessageOrigin): Promise<void>;
+  /** Throws if the registry marks a field of a delivery that no plugin has decrypted. */
+  checkRegistryDelivery(urn: string, data: unknown, support: MarkSupport): Promise<void>;
 }
 
 /** What the `gdpr` plugin needs to know about a message, beyond its public context. */
 export interface MessageOrigin {
-  /** The definition that the message is published or handled with, if any. */
+  /**
+   * The definition that the message is published or handled with. If only its URN was given, this
+   * is the definition of one of the client's handlers, if any.
+   */
   readonly definition?: MessageDefinition<unknown, unknown> | undefined;
   /** All plugins of the client. */
   readonly plugins: readonly Plugin[];
@@ -63,19 +71,25 @@ export interface MessageOrigin {
 export interface MarkSupport {
   /** True if the URN is listed in `allowUnencrypted`. */
   readonly isWaived: boolean;
-  readonly isMarkedInRegistry: boolean;
+  /** The URN's schemas that have a mark, from all `schema` plugins. */
+  readonly registrySchemas: readonly RegistrySchema[];
   /** The `gdpr` plugins, outermost first. */
   readonly encryptions: readonly Encryption[];
 }
 
 /** Combines the roles of a client's active plugins. */
 export function markSupportOf(plugins: readonly Plugin[], urn: string): MarkSupport {
-  const support = { isWaived: false, isMarkedInRegistry: false, encryptions: [] as Encryption[] };
+  const support = {
+    isWaived: false,
+    registrySchemas: [] as RegistrySchema[],
+    encryptions: [] as Encryption[],
+  };
   for (const plugin of plugins) {
     const role = (plugin as { readonly [MARK_ROLE]?: MarkRole })[MARK_ROLE];
     if (role === undefined || plugin.active?.() === false) continue;
     if (role.allowedUrns?.has(urn)) support.isWaived = true;
-    if (role.markedUrns?.has(urn)) support.isMarkedInRegistry = true;
+    const registrySchema = role.markedSchemas?.get(urn);
+    if (registrySchema) support.registrySchemas.push(registrySchema);
     if (role.encryption) support.encryptions.push(role.encryption);
   }
   return support;
@@ -89,23 +103,45 @@ export function markRole(role: MarkRole): object {
 /**
  * Throws if a message is marked, and no plugin knows its URN.
  *
- * @param transportName The transport that carries the message, or undefined if it is pushed. Data
- *   on `memory()` never leaves the process, so a unit test without `gdpr` needs no key.
+ * @param transportName The transport that carries the message, or undefined if it is pushed or
+ *   stored in a database. Data on `memory()` never leaves the process, so a unit test without
+ *   `gdpr` needs no key.
  */
 export function assertMarksHavePlugin(
   action: "publish" | "handle",
   urn: string,
   schema: StandardSchema | undefined,
-  { isWaived, isMarkedInRegistry, encryptions }: MarkSupport,
+  { isWaived, registrySchemas, encryptions }: MarkSupport,
   transportName: string | undefined,
 ): void {
   if (isWaived || encryptions.some((encryption) => encryption.mayKnow(urn))) return;
   const [encryption] = encryptions;
   if (encryption === undefined && transportName === "memory") return;
   const isMarked = encryption?.isMarked ?? exportHasMark;
-  if (isMarkedInRegistry || (schema !== undefined && isMarked(schema))) {
+  if (registrySchemas.length > 0 || (schema !== undefined && isMarked(schema))) {
     throw missingPluginError(action, urn, encryption !== undefined);
   }
+}
+
+/**
+ * Refuses a delivery with a field that the registry marks, but that no plugin has decrypted. A
+ * worker asks no provider at its start, so call this once the `schema` plugin has read the schema.
+ * Returns `undefined` if there is nothing to check.
+ *
+ * @param transportName As for `assertMarksHavePlugin`.
+ */
+export function checkRegistryDelivery(
+  urn: string,
+  data: unknown,
+  plugins: readonly Plugin[],
+  transportName: string | undefined,
+): Promise<void> | undefined {
+  const support = markSupportOf(plugins, urn);
+  if (support.isWaived || support.registrySchemas.length === 0) return undefined;
+  const [encryption] = support.encryptions;
+  if (encryption !== undefined) return encryption.checkRegistryDelivery(urn, data, support);
+  if (transportName === "memory") return undefined;
+  throw new DecryptError(missingPluginError("decrypt", urn, false).message);
 }
 
 /** Creates the error for a marked message whose URN no `gdpr` plugin knows. */

@@ -57,7 +57,8 @@ export interface HandleOptions {
    */
   readonly timeoutMs?: number;
   /**
-   * If true, every integer beyond 2^53 in `data` is a `bigint`. If false, it is rounded to a number.
+   * If true, every integer beyond 2^53 in `data`, or in an extension field of `meta`, is a
+   * `bigint`. If false, it is rounded to a number.
    *
    * Without the option, such an integer keeps its digits. It is a `bigint`, except where a number
    * prints the same digits and either JavaScript sent the message or the schema wants a number.
@@ -285,6 +286,15 @@ export class Router {
     this.#routesByUrn.set(urn, routes);
     this.#nearestUrnCache.clear();
     return routes.at(-1)!;
+  }
+
+  /**
+   * Returns the definition of a URN's handler, preferably of the one on `queue`. Its encryption
+   * marks also apply where the client publishes or handles the message by URN alone.
+   */
+  definitionOf(urn: string, queue: string): MessageDefinition<unknown, unknown> | undefined {
+    return this.find(urn, queue)?.definition ??
+      this.#routesByUrn.get(urn)?.find(({ definition }) => definition)?.definition;
   }
 
   find(urn: string, queue: string): HandlerRoute | undefined {

@@ -23,6 +23,8 @@ import type { Tally } from "./waits.ts";
 /** What a client provides to each of its workers. */
 export interface ClientEnvironment {
   readonly transport: Pick<Transport, "policy" | "subscribe">;
+  /** The name of the client's transport, or undefined if the messages are pushed. */
+  readonly transportName?: string | undefined;
   /** Returns true if a queue's messages must keep their position, and so cannot be republished. */
   staysInPlace(queue: string): boolean;
   /** Returns the topic or address that feeds a queue, if it has one. */

@@ -21,7 +21,7 @@
 
 import { reconcile } from "../../core/attempts.ts";
 import { isBlank, trimAscii } from "../../core/blank.ts";
-import type { Envelope } from "../../core/envelope.ts";
+import type { Envelope, JsonObject } from "../../core/envelope.ts";
 import { UnknownUrnError } from "../../core/errors.ts";
 import { versionGate } from "../../core/version_gate.ts";
 import { validateBody, type Validation } from "../../core/reading.ts";
@@ -273,13 +273,13 @@ function collectWarnings(
  * Returns the envelope that a handler sees. Missing members get defaults: a fresh trace id, null
  * for `data`, an empty `meta`, and 0 attempts. Contract: C48a.
  */
-export function envelopeFor(body: Validation, message: MessageFacts): Envelope {
+export function envelopeFor(body: Validation, message: MessageFacts, meta: JsonObject): Envelope {
   return {
     ...body.envelope(),
     job: body.envelope()["job"] ?? message.urn,
     trace_id: message.traceId,
     data: body.data,
-    meta: body.meta,
+    meta,
     // As written in the body: neither capped nor combined with the broker's count.
     attempts: body.envelopeAttempts,
   } as unknown as Envelope;

@@ -74,8 +74,8 @@ export async function callHook(
   active: ActiveDelivery,
   run: Run,
   { outcome, route }: FinalFailure,
-  { runner }: DeliveryEnvironment,
+  env: DeliveryEnvironment,
 ): Promise<void> {
   const body = readForHandler(active.delivery.body, route.bigint);
-  await route.onFinalFailure!(outcome.error, createContext(runner, active, run, { route, body }));
+  await route.onFinalFailure!(outcome.error, createContext(env, active, run, { route, body }));
 }

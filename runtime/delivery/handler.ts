@@ -23,8 +23,9 @@ import type { BatchOwner, Reread } from "./batch_call.ts";
 import { type ContextParts, type Handler, MessageContext, type Slot } from "../api/context.ts";
 import { type Dispatch, envelopeFor } from "./examine.ts";
 import { validateFittingIntegers } from "./fit_integers.ts";
-import { readForHandler } from "./long_integers.ts";
+import { metaForHandler, readForHandler } from "./long_integers.ts";
 import type { ClientInternals, FinalFailureListener } from "../api/internals.ts";
+import { checkRegistryDelivery } from "../api/marks.ts";
 import { type MessageDefinition, validate } from "../api/message.ts";
 import { watchMiddlewareForMissingNext } from "../api/missing_next.ts";
 import {
@@ -35,6 +36,7 @@ import {
   type Plugin,
   runLayers,
 } from "../api/plugin.ts";
+import type { Router } from "../api/router.ts";
 import type { Run } from "./run.ts";
 import type { ChargePoint } from "./waits.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
@@ -75,6 +77,13 @@ export interface HandlerRunner {
   readonly maxAttempts: number;
   readonly limits: ContextParts["limits"];
   readonly copyFor: ContextParts["copyFor"];
+}
+
+/** The parts of a worker's environment that a run uses. */
+interface RunEnvironment {
+  readonly runner: HandlerRunner;
+  readonly router: Router;
+  readonly transportName?: string | undefined;
 }
 
 /** Adds a plugin to `runner`. Running handlers and open subscriptions keep their old plugins. */
@@ -132,16 +141,17 @@ export function wrapSubscription(
 
 /** Creates the `ctx` that a run's middleware and its handler or hook receive. */
 export function createContext(
-  runner: HandlerRunner,
+  { runner, router }: RunEnvironment,
   active: ActiveDelivery,
   run: Run,
   { route, body }: Pick<Dispatch, "route" | "body">,
   slot?: ContextParts["slot"],
 ): MessageContext {
-  const { message } = active;
+  const { message, delivery } = active;
+  const definition = route.definition ?? router.definitionOf(route.urn, delivery.queue);
   return new MessageContext({
     message,
-    delivery: active.delivery,
+    delivery,
     // `placement` holds the keys that were computed when the message arrived. `ctx.key` is the
     // broker's key, unless the user's key function has computed another.
     computedKey: active.placement.hasComputedKey ? active.placement : undefined,
@@ -151,8 +161,9 @@ export function createContext(
     traceIdIsNew: !message.canonical && body.missing.includes("trace_id"),
     attempt: active.eventFields().attempt,
     maxAttempts: message.maxAttempts ?? runner.maxAttempts,
-    headers: active.delivery.headers,
-    readEnvelope: () => envelopeFor(body, message),
+    headers: delivery.headers,
+    readEnvelope: () =>
+      envelopeFor(body, message, metaForHandler(delivery.body, route.bigint, body)),
     data: body.data,
     bigint: route.bigint,
     limits: runner.limits,
@@ -160,7 +171,7 @@ export function createContext(
     emit: runner.emit,
     errorRedactors: [],
     run,
-    origin: route.definition && { definition: route.definition, plugins: runner.plugins },
+    origin: definition && { definition, plugins: runner.plugins },
     publish: runner.publish,
     slot,
   });
@@ -191,7 +202,7 @@ export interface RunOwner extends Pick<BatchOwner, "yieldBeforeHandler"> {
  * @throws whatever the schema, a plugin or the handler throws.
  */
 export function runHandler(
-  runner: HandlerRunner,
+  env: RunEnvironment,
   active: ActiveDelivery,
   run: Run,
   dispatch: Dispatch,
@@ -200,6 +211,7 @@ export function runHandler(
 ): Promise<void> {
   // A route may have its own built-in middleware outside all plugins. A job's stores its result.
   const { definition, handler, around: routeMiddleware } = dispatch.route;
+  const { runner, transportName } = env;
   const { checks, replayChecks } = runner;
   // Set for a batch handler: each message passes the layers alone, and then joins one shared call.
   const batchCall = run.call;
@@ -221,7 +233,7 @@ export function runHandler(
     ? createRereader(active, run, dispatch, checks)
     : undefined;
   const ctx = createContext(
-    runner,
+    env,
     active,
     run,
     dispatch,
@@ -238,6 +250,9 @@ export function runHandler(
   );
   const validateAndHandle = async (innerCtx: MessageContext): Promise<void> => {
     for (const check of checks) await check(innerCtx.urn, innerCtx.data);
+    const pendingMarkCheck = checks.length > 0 &&
+      checkRegistryDelivery(innerCtx.urn, innerCtx.data, runner.plugins, transportName);
+    if (pendingMarkCheck) await pendingMarkCheck;
     const data: unknown = definition === undefined
       ? innerCtx.data
       : await applySchema(definition, innerCtx.data, dispatch);

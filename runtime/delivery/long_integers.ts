@@ -8,9 +8,11 @@
  * @module
  */
 
-import { SOURCE_LANG } from "../../core/contract.ts";
-import { replaceNumbers } from "../../core/numbers.ts";
+import { CORE_META, SOURCE_LANG } from "../../core/contract.ts";
+import type { JsonObject } from "../../core/envelope.ts";
+import { parseExactly, replaceNumbers } from "../../core/numbers.ts";
 import { validateBody, type Validation } from "../../core/reading.ts";
+import { textOf } from "../../core/text.ts";
 
 /**
  * Reads a body for a handler.
@@ -27,6 +29,32 @@ export function readForHandler(
   const exact = validateBody(bytes, { bigint: true });
   if (bigint === undefined && exact.meta["lang"] === SOURCE_LANG) restoreNumbers(exact.data);
   return exact;
+}
+
+/**
+ * Returns a body's `meta` for a handler. Its extension fields follow the same rules as `data`. The
+ * standard fields, such as `created_at`, keep their declared types.
+ *
+ * @param bigint The handler's option.
+ */
+export function metaForHandler(
+  bytes: Uint8Array,
+  bigint: boolean | undefined,
+  { meta, canonical }: Validation,
+): JsonObject {
+  // A canonical body has no extension fields.
+  if (canonical || bigint === false || !holdsLargeNumber(meta)) return meta;
+  const onlyIfLossy = bigint === undefined && meta["lang"] === SOURCE_LANG;
+  const { meta: exact } = parseExactly(textOf(bytes)!, onlyIfLossy) as { meta: JsonObject };
+  return Object.fromEntries(
+    Object.keys(meta).map((name) => [name, (CORE_META.includes(name) ? meta : exact)[name]!]),
+  );
+}
+
+/** Returns true if parsed JSON has a number beyond 2^53, which parsing may have rounded. */
+function holdsLargeNumber(value: unknown): boolean {
+  if (typeof value === "number") return Math.abs(value) > Number.MAX_SAFE_INTEGER;
+  return typeof value === "object" && value !== null && Object.values(value).some(holdsLargeNumber);
 }
 
 /** Replaces, in place, each `bigint` of parsed JSON with a number if that prints alike. */

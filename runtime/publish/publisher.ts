@@ -38,6 +38,7 @@ import type { EncodedMessage } from "../api/internals.ts";
 import { assertMarksHavePlugin, type FieldKeys, markSupportOf } from "../api/marks.ts";
 import { isDefinition, type MessageDefinition, queueOf } from "../api/message.ts";
 import { activePlugins, type PayloadCheck, type Plugin } from "../api/plugin.ts";
+import type { Router } from "../api/router.ts";
 import { PublishDeadline } from "./publish_deadline.ts";
 import {
   asPublishError,
@@ -98,7 +99,11 @@ const MAX_CLOSE_WAIT_MS = 5_000;
  * - "unsent", when no message is needed, as for a job that exists already. The caller still gets a
  *   success, and plugins can see that nothing went out.
  */
-type StoreWrite = (message: EncodedMessage) => Promise<void | "unsent" | "send">;
+export interface StoreWrite {
+  (message: EncodedMessage): Promise<void | "unsent" | "send">;
+  /** True for a write to a database. Marked fields then need encryption even on `memory()`. */
+  readonly leavesProcess?: boolean;
+}
 
 /** The parts of its client that a publisher uses. */
 export interface PublisherEnvironment {
@@ -111,6 +116,8 @@ export interface PublisherEnvironment {
   /** The client's option `limits`. */
   readonly limits: Required<BodyLimits>;
   readonly companion: CompanionSlot | undefined;
+  /** The client's handlers, whose definitions may mark fields of a message published by URN. */
+  readonly router?: Pick<Router, "definitionOf">;
 }
 
 /** Publishes a client's messages, and opens the connection when it is first needed. */
@@ -171,7 +178,7 @@ export class Publisher {
     const deadline = this.#beginPublish(options);
     try {
       const plugins = activePlugins(this.#publishPlugins);
-      const encoding = this.#prepare(message, data, options, deadline);
+      const encoding = this.#prepare(message, data, options, deadline, writeToStore);
       // Await only if necessary, or a caller's synchronous transaction would end before the write.
       const encoded = encoding instanceof Promise ? await encoding : encoding;
       if (writeToStore || plugins.length > 0) {
@@ -418,18 +425,32 @@ export class Publisher {
     data: unknown,
     options: MessageOptions,
     deadline: PublishDeadline,
+    writeToStore?: StoreWrite,
   ): Encoded | Promise<Encoded> {
+    const transportName = writeToStore?.leavesProcess ? undefined : this.#env.transport.name;
     const queue = options.queue ?? queueOf(message) ?? this.#env.queue;
     if (typeof message === "string" && this.#payloadChecks.length === 0) {
-      return this.#encode(message, data, queue, options);
+      return this.#withHandlerMarks(this.#encode(message, data, queue, options), transportName);
     }
     if (typeof message === "string" || isDefinition(message)) {
-      return this.#encodeAndValidate(message, data, queue, options, deadline);
+      return this.#encodeAndValidate(message, data, queue, options, deadline, transportName);
     }
     throw new BabelQueueError(
       "invalid_envelope",
       `Cannot publish to '${queue}': the message must be a URN or a message definition`,
     );
+  }
+
+  /** Applies the marks of a handler's definition to a message that is published by URN. */
+  #withHandlerMarks(encoded: Encoded, transportName: string | undefined): Encoded {
+    const urn = trimAscii(encoded.urn);
+    const definition = this.#env.router?.definitionOf(urn, encoded.queue);
+    if (definition === undefined) return encoded;
+    const plugins = this.#allPlugins;
+    const support = markSupportOf(plugins, urn);
+    assertMarksHavePlugin("publish", urn, definition.schema, support, transportName);
+    encoded.origin = { definition, plugins };
+    return encoded;
   }
 
   /**
@@ -442,6 +463,7 @@ export class Publisher {
     queue: string,
     options: MessageOptions,
     deadline: PublishDeadline,
+    transportName: string | undefined,
   ): Promise<Encoded> {
     const checks = this.#payloadChecks;
     const urn = typeof message === "string" ? message : message.urn;
@@ -451,20 +473,20 @@ export class Publisher {
       Promise.resolve(this.#encode(urn, copy ?? data, queue, options))
     );
     const plugins = this.#allPlugins;
-    const definition = typeof message === "string" ? undefined : message;
+    const isTyped = typeof message !== "string";
+    // The body has the URN without surrounding whitespace.
+    const sentUrn = trimAscii(urn);
+    const definition = isTyped ? message : this.#env.router?.definitionOf(sentUrn, queue);
     let hiddenFields: readonly FieldKeys[] | undefined;
     // The deadline makes this reject if the publish is called off during the validation.
     const validation = deadline.runBeforeSend(async () => {
-      // The body has the URN without surrounding whitespace.
-      const sentUrn = trimAscii(urn);
       let support = markSupportOf(plugins, sentUrn);
-      if (definition) hiddenFields = await validateData(definition, data, encoding, support);
+      if (isTyped) hiddenFields = await validateData(message, data, encoding, support);
       if (checks.length > 0) {
         await checkPayload(checks, await encoding, copy);
         // The `schema` plugin has just read the URN's schema, which may have a mark.
         support = markSupportOf(plugins, sentUrn);
       }
-      const transportName = this.#env.transport.name;
       assertMarksHavePlugin("publish", sentUrn, definition?.schema, support, transportName);
       const [encryption] = support.encryptions;
       if (encryption && !support.encryptions.some(({ encrypts }) => encrypts)) {

@@ -147,7 +147,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     let isInCompanion = companionLink !== undefined;
     const handle = (): Promise<void> => {
       isInCompanion = false;
-      return runHandler(runner, active, run, dispatch, this, slotControls);
+      return runHandler(this.#env, active, run, dispatch, this, slotControls);
     };
     const work: () => Promise<unknown> = companionLink
       ? () => companionLink.run(active, body.meta, handle)

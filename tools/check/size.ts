@@ -27,15 +27,15 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.3],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.4],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 35.6],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 89.5],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 91],
   ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 87],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 124.4],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 126],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    137.6,
+    139.5,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 167],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 169.5],
 ];
 
 const withinBudgetLines: string[] = [];

@@ -9,6 +9,7 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue, defineMessage, type HandleOptions, memory, NonRetriableError } from "@bq/core";
+import { redrive } from "@bq/core/redrive";
 import { standardSchema } from "@bq/core/schema";
 import * as v from "valibot";
 import { z } from "zod";
@@ -21,8 +22,10 @@ const LOSSY = 1_234_567_890_123_456_789n;
 const ALIKE = 1_234_567_890_123_456_800n;
 const NEAREST_DOUBLE = 1_234_567_890_123_456_768n;
 
-function bodyFrom(lang: string, data: string): Uint8Array {
-  const meta = `{"id":"a","queue":"default","lang":"${lang}","schema_version":1,"created_at":1}`;
+/** `metaTail` is the JSON text of `meta` from the value of `created_at` on. */
+function bodyFrom(lang: string, data: string, metaTail: string = "1"): Uint8Array {
+  const meta =
+    `{"id":"a","queue":"default","lang":"${lang}","schema_version":1,"created_at":${metaTail}}`;
   return new TextEncoder().encode(
     `{"job":"${URN}","trace_id":"b","data":${data},"meta":${meta},"attempts":0}`,
   );
@@ -105,6 +108,18 @@ const FITTED = [
     expected: new Set([ALIKE, NEAREST_DOUBLE]),
   },
   {
+    what: "a coerced number that shares its nearest double with an id that becomes a string",
+    data: `{"amount":${ALIKE},"id":${LOSSY}}`,
+    schema: z.object({ amount: z.coerce.number(), id: z.coerce.string() }),
+    expected: { amount: Number(ALIKE), id: String(LOSSY) },
+  },
+  {
+    what: "a transform that adds an approximation to the exact id",
+    data: `{"id":${LOSSY}}`,
+    schema: z.object({ id: z.bigint() }).transform(({ id }) => ({ id, about: Number(id) })),
+    expected: { id: LOSSY, about: Number(LOSSY) },
+  },
+  {
     what: "a JSON Schema whose constants were rounded",
     data: '{"id":9007199254740995}',
     schema: standardSchema(JSON.parse(
@@ -121,6 +136,24 @@ const REFUSED = [
     data: `{"ids":[${ALIKE},${LOSSY}]}`,
     schema: z.object({ ids: z.array(z.number()) }),
     violation: /^ids\.1: .*'bigint: false'/,
+  },
+  {
+    what: "a coerced number that would lose digits",
+    data: `{"ids":[${ALIKE},${LOSSY}]}`,
+    schema: z.object({ ids: z.array(z.coerce.number()) }),
+    violation: /^ids\.1: .*'bigint: false'/,
+  },
+  {
+    what: "a coerced number that a transform moves",
+    data: `{"user_id":-${LOSSY}}`,
+    schema: z.object({ user_id: z.coerce.number() }).transform(({ user_id }) => [user_id]),
+    violation: /^user_id: .*'bigint: false'/,
+  },
+  {
+    what: "a coerced number next to the same id as a bigint",
+    data: `{"a":${LOSSY},"b":${LOSSY}}`,
+    schema: v.object({ a: v.bigint(), b: v.pipe(v.unknown(), v.transform(Number)) }),
+    violation: /^b: .*'bigint: false'/,
   },
   {
     what: "a missing field next to a long integer",
@@ -154,6 +187,49 @@ test("a schema that converts a number to a bigint never changes another language
   const data = `{"id":${ALIKE}}`;
   await assert.rejects(deliver({ lang: "go", data, schema }), { violation: /'bigint: false'/ });
   assert.deepEqual(await deliver({ lang: "node", data, schema }), { id: NEAREST_DOUBLE });
+});
+
+test("with bigint: false, z.coerce.number() gets the rounded integer", async () => {
+  const schema = z.object({ id: z.coerce.number() });
+  const arrival = { lang: "go", data: `{"id":${LOSSY}}`, schema, options: { bigint: false } };
+  assert.deepEqual(await deliver(arrival), { id: Number(LOSSY) });
+});
+
+test(".catch() replaces a long integer that its schema refuses", async () => {
+  const schema = z.object({ id: z.number().catch(0) });
+  assert.deepEqual(await deliver({ lang: "go", data: `{"id":${LOSSY}}`, schema }), { id: 0 });
+});
+
+for (const { lang, options, ids } of UNTYPED) {
+  test(`from ${lang} and with ${JSON.stringify(options)}, integers in meta arrive as in data`, async () => {
+    const bq = new BabelQueue(memory(), { maxAttempts: 1, onEvent() {} });
+    const seen: Record<string, unknown> = {};
+    bq.handle(URN, (_, { envelope: { meta } }) => {
+      seen.handler = meta["ext"];
+      seen.createdAt = meta.created_at;
+      throw new Error("no such account");
+    }, { ...options, onFinalFailure: (_, ctx) => void (seen.hook = ctx.envelope.meta["ext"]) });
+    await bq.publishRaw("default", bodyFrom(lang, "{}", `${LOSSY},"ext":${IDS}`));
+    await bq.consume({ waitMs: 0 });
+    await bq.close();
+    // `created_at` is declared as a number, so it stays one even if a producer sends nanoseconds.
+    assert.deepEqual(seen, { handler: { ids }, hook: { ids }, createdAt: Number(LOSSY) });
+  });
+}
+
+test("a long integer in meta keeps its digits through a retry, a dead letter and a redrive", async () => {
+  const bq = new BabelQueue(memory(), { maxAttempts: 2, onEvent() {} });
+  const accounts: unknown[] = [];
+  bq.handle(URN, (_, ctx) => {
+    accounts.push(ctx.envelope.meta["account"]);
+    if (accounts.length <= 2) throw new Error("no such account");
+  });
+  await bq.publish(URN, {}, { meta: { account: LOSSY } });
+  await bq.consume({ waitMs: 0 });
+  await redrive(bq, "default.dlq");
+  await bq.consume({ waitMs: 0 });
+  await bq.close();
+  assert.deepEqual(accounts, [LOSSY, LOSSY, LOSSY]);
 });
 
 test("with bigint: true, a schema that wants a number does not get one", async () => {

@@ -258,9 +258,12 @@ export class Delivered {
     return handler?.state === "running" && nowMs < handler.startedAtMs + handler.timeoutMs;
   }
 
-  /** Returns true if a settle now would be the first, with no delay after the end of the work. */
+  /**
+   * Returns true if a settle now would be the first, with no delay after the end of the work or
+   * before an in-place retry. A delivery leaves the worker's window during either delay.
+   */
   prompt({ nowMs, steps }: Time): boolean {
-    if (this.settles.length > 0) return false;
+    if (this.settles.length > 0 || this.inPlaceRetries > 0) return false;
     if (this.handler === null) return this.deliveredInStep === steps;
     const { state, startedAtMs, timeoutMs, endedInStep } = this.handler;
     return state === "running" ? nowMs < startedAtMs + timeoutMs : endedInStep === steps;

@@ -211,7 +211,10 @@ class View {
 
   /** Returns the duplicates of running messages that block others at a Kafka partition's head. */
   blockingDuplicates(): Item[] {
-    if (this.#world.brokerKind.unit !== "partition" || this.#isCompanionImpaired) return [];
+    const { unit, policy } = this.#world.brokerKind;
+    if (unit !== "partition" || this.#isCompanionImpaired) return [];
+    // Without retry tiers or a companion, a duplicate has nowhere else to wait.
+    if (policy.retry === "impossible" && !this.#world.has("companion")) return [];
     const blockedUnits = new Set([...this.#blockedItems].map(({ unit }) => unit));
     return [...this.#world.broker.items].filter((item) =>
       item.state === "taken" && item.work.running > 0 && !item.taken!.isRunning &&

@@ -12,9 +12,14 @@ import type { JsonObject } from "@bq/core";
 import { type FoundMessage, planDrop, planEdit, planRedrive } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { loadApplication } from "../setup/application.ts";
+import { schemasWithKnownMarks } from "../setup/known_marks.ts";
 import { examples, repeated } from "../terminal/arguments.ts";
 import { confirmBrowseForPlan } from "../steps/consent.ts";
-import { assertKeepsCiphertexts, assertNoClearText } from "../files/clear_text.ts";
+import {
+  assertKeepsCiphertexts,
+  assertNoClearMarks,
+  assertNoClearText,
+} from "../files/clear_text.ts";
 import { assertStaysEncrypted, parseEditOptions } from "../files/data_changes.ts";
 import { UsageError } from "../terminal/exit.ts";
 import {
@@ -151,6 +156,10 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
           if (options.notEncrypted) return exactStored;
           if (cipher !== undefined) await assertKeepsCiphertexts(stages, cipher);
           assertNoClearText(stages);
+          const definition = application.definitionOf(urn);
+          for (const schema of await schemasWithKnownMarks(urn, application.plugins, definition)) {
+            assertNoClearMarks(stages, schema);
+          }
           return exactStored;
         });
       await write(session, options, {

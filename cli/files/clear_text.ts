@@ -3,15 +3,19 @@
  *
  * An edit is refused if the config's `cipher` decrypts the old value, or if a field seems to lose
  * its encryption, as with a `<customer>:<base64>` value or a plugin with `encrypt: false`.
- * So is clear text in an array's item, if the same field looks encrypted in the other items.
+ * So is new clear text in a field that a schema marks, or that looks encrypted in an array's other
+ * items.
  * `--not-encrypted` skips these checks, for a value that is only a key or a token.
  *
  * @module
  */
 
 import { DependencyError, type JsonObject } from "@bq/core";
-import type { Cipher } from "@bq/core/gdpr";
+import { type Cipher, mask } from "@bq/core/gdpr";
+import type { JsonSchema } from "@bq/core/schema";
+import { isContainer } from "../text/exact_numbers.ts";
 import { arrayValuesByField, type Position, positionIn, ROOT, walk } from "../text/fields.ts";
+import { jsonText } from "../text/printable.ts";
 import { isCiphertext } from "../text/secrets.ts";
 
 /** The versions that a payload, or one of its fields, goes through during an edit. */
@@ -67,6 +71,44 @@ export function assertNoClearText(stages: EditStages): void {
   );
 }
 
+/** Throws if the edit puts a new, unencrypted value into a field that `schema` marks. */
+export function assertNoClearMarks(
+  { original, edited, stored }: EditStages,
+  schema: JsonSchema,
+): void {
+  const keyOf = (value: unknown, { field }: Position): string => `${field}=${jsonText(value)}`;
+  const oldKeys = new Set(
+    findMasked(original, mask(original, schema), ROOT).map(([value, at]) => keyOf(value, at)),
+  );
+  const editedValues = valuesIn(edited);
+  for (const [value, at] of findMasked(stored, mask(stored, schema), ROOT)) {
+    if (!isClear(value, editedValues) || oldKeys.has(keyOf(value, at))) continue;
+    throw new Error(
+      `Cannot change ${at.path}: its schema marks the field for encryption, but the config does ` +
+        "not encrypt it. Use a config whose 'cipher' and 'schemas' cover the field, or pass " +
+        "--not-encrypted",
+    );
+  }
+}
+
+/** Returns the marked values, which are those that `mask` has replaced. */
+function findMasked(value: unknown, masked: unknown, at: Position): [unknown, Position][] {
+  if (!isContainer(masked)) return masked === value ? [] : [[value, at]];
+  return Object.entries(masked).flatMap(([name, member]) =>
+    findMasked(memberOf(value, name), member, positionIn(value, at, name))
+  );
+}
+
+function valuesIn(data: JsonObject): Set<unknown> {
+  return new Set(Array.from(walk(data), ([value]) => value));
+}
+
+/** Tests a value that is about to be stored. A string that the edit did not write is a ciphertext. */
+function isClear(value: unknown, editedValues: ReadonlySet<unknown>): boolean {
+  const isNewlyEncrypted = typeof value === "string" && !editedValues.has(value);
+  return value !== null && !isNewlyEncrypted && !looksEncrypted(value);
+}
+
 /** Finds clear values in arrays whose _siblings_, the old items' values, were all encrypted. */
 function findClearSiblings(
   { original, edited, stored }: EditStages,
@@ -82,12 +124,10 @@ function findClearSiblings(
       );
     }
   }
-  const editedValues = new Set(Array.from(walk(edited), ([value]) => value));
+  const editedValues = valuesIn(edited);
   return [...walk(stored)].flatMap(([value, at]) => {
-    const isNewlyEncrypted = typeof value === "string" && !editedValues.has(value);
-    const isClear = value !== null && !isNewlyEncrypted && !looksEncrypted(value);
     const hasEncryptedSiblings = siblingGroupsOf(at).some((group) => isEncryptedByGroup.get(group));
-    return isClear && hasEncryptedSiblings ? { ...at, stored: value } : [];
+    return hasEncryptedSiblings && isClear(value, editedValues) ? { ...at, stored: value } : [];
   });
 }
 

@@ -18,13 +18,11 @@ import {
   withParsedNumbers,
 } from "../text/exact_numbers.ts";
 import { jsonText } from "../text/printable.ts";
-
-/** The key under which a built-in plugin describes its part in encryption. It is not exported. */
-const MARK_ROLE = Symbol.for("@bq/core/marks");
+import { markRoleOf } from "./known_marks.ts";
 
 /** Returns the cipher of a `gdpr` plugin, or undefined for any other plugin. */
 export function cipherOf(plugin: Plugin | Middleware | undefined): Cipher | undefined {
-  return (plugin as { [MARK_ROLE]?: { cipher?: Cipher } } | undefined)?.[MARK_ROLE]?.cipher;
+  return markRoleOf(plugin).cipher;
 }
 
 /**

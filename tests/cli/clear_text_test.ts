@@ -8,9 +8,9 @@
  * @level short
  */
 
-import { memory, MemoryStore } from "@bq/core";
-import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
-import { mapProvider } from "@bq/core/schema";
+import { defineMessage, memory, MemoryStore } from "@bq/core";
+import { AesGcmCipher, allowUnencrypted, gdpr } from "@bq/core/gdpr";
+import { mapProvider, standardSchema } from "@bq/core/schema";
 import assert from "node:assert/strict";
 import { folderWithConfig, runBq } from "./command.ts";
 import { test, URN, visibleText, Visit } from "./inspector/site.ts";
@@ -90,6 +90,60 @@ test("the inspector refuses an edit of a ciphertext with a key id", async () => 
   assert.equal(plan.status, 400);
   assert.match(visibleText(plan), /data\.phone looks encrypted/);
 });
+
+const MARK = { "x-gdpr-sensitive": true };
+const WIDER_SCHEMA = { type: "object", properties: { email: MARK, name: MARK } };
+const widerSchemas = mapProvider({ [URN]: WIDER_SCHEMA });
+const definitions = [defineMessage(URN, standardSchema<object>(WIDER_SCHEMA))];
+
+/** Each config marks `name`, which the dead letter does not have. */
+const NEW_FIELDS = [
+  { what: "schemas but no cipher", config: { schemas: widerSchemas }, isRefused: true },
+  { what: "definitions but no cipher", config: { definitions }, isRefused: true },
+  {
+    what: "a gdpr plugin that marks fewer fields",
+    config: { schemas: widerSchemas, plugins: [gdpr({ cipher, schemas })] },
+    isRefused: true,
+  },
+  {
+    what: "schemas that mark fewer fields than its definitions",
+    config: { definitions, schemas, cipher },
+    isRefused: true,
+  },
+  { what: "a cipher", config: { schemas: widerSchemas, cipher }, isRefused: false },
+  {
+    what: "allowUnencrypted",
+    config: { definitions, plugins: [allowUnencrypted([URN])] },
+    isRefused: false,
+  },
+  {
+    what: "no cipher, with --not-encrypted",
+    config: { definitions },
+    flags: "--set name=Ada --not-encrypted",
+    isRefused: false,
+  },
+  {
+    what: "no cipher, if the edit sets an unmarked field instead",
+    config: { definitions },
+    flags: "--set shop=9",
+    isRefused: false,
+  },
+];
+
+for (const { what, config, flags = "--set name=Ada", isRefused } of NEW_FIELDS) {
+  test(`dlq edit of a new marked field is ${isRefused ? "refused" : "accepted"} for a config with ${what}`, async () => {
+    const store = new MemoryStore();
+    const visit = new Visit({}, memory({ store }));
+    visit.bq.use(gdpr({ cipher, schemas }));
+    await visit.fail(1, { email: "ada@example.com" });
+    const cwd = folderWithConfig({ ...config, transport: () => memory({ store }) });
+
+    const { stderr } = await runBq(`dlq edit orders.dlq --yes ${flags}`.split(" "), { cwd });
+
+    assert.equal(/data\.name: its schema marks the field/.test(stderr), isRefused, stderr);
+    assert.equal((await visit.bodies("orders")).length, isRefused ? 0 : 1);
+  });
+}
 
 const WITH_KEY_ID = `7:${TOKEN}`;
 const NEW_ITEMS = [

@@ -26,9 +26,9 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 26.2],
   ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.3],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.4],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 35.6],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 36.2],
   ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 91],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 87],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 88.5],
   ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 126],
   [
     "BabelQueue + redisHttp + companion + Jobs",

@@ -241,7 +241,7 @@ function recordUnreleasedClaim({ store, token }: Claim, delivery: object): void 
  * Waits up to `storeTimeoutMs` for a store call. The time is counted in steps of `STORE_TIMEOUT_STEP_MS`, so that
  * a stall of this process, which is not the store's fault, counts as at most two steps.
  */
-async function withStoreTimeout<T>(
+export async function withStoreTimeout<T>(
   result: MaybePromise<T>,
   { storeTimeoutMs, wait, elapsed }: ResolvedIdempotentOptions,
 ): Promise<T> {

@@ -7,11 +7,11 @@
  */
 
 import { isInstanceOf } from "../../core/thrown.ts";
-import { uuid } from "../../core/uuid.ts";
 import { markBuiltInMiddleware } from "../../runtime/api/plugin.ts";
 import type { ReportHarm, Watcher } from "../../runtime/api/repeated_plugins.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import type { ResolvedIdempotentOptions } from "./options.ts";
+import { storesShareClaims } from "./shared_claims.ts";
 import type { ClaimingStore } from "./store.ts";
 
 /**
@@ -50,20 +50,4 @@ export function watchRepeat(
     })
   );
   return { handle };
-}
-
-/** Tests whether two store objects use the same storage, by claiming a random id through both. */
-async function storesShareClaims(
-  store: ClaimingStore,
-  otherStore: ClaimingStore,
-  leaseMs: number,
-): Promise<boolean> {
-  const [id, token, otherToken] = [uuid(), uuid(), uuid()];
-  try {
-    await store.claim(id, token, leaseMs);
-    return (await otherStore.claim(id, otherToken, leaseMs)).kind === "inProgress";
-  } finally {
-    await store.release(id, token);
-    await otherStore.release(id, otherToken);
-  }
 }

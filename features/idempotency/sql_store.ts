@@ -165,6 +165,12 @@ export function isSameTable(store: SqlStore, other: SqlStore): boolean {
     (store instanceof TableStore && other instanceof TableStore && store.hasTableOf(other));
 }
 
+/** Returns true if two stores are known to keep their marks in different tables. */
+export function isOtherTable(store: SqlStore, other: SqlStore): boolean {
+  return store instanceof TableStore && other instanceof TableStore &&
+    !store.hasTableNameOf(other);
+}
+
 class TableStore<Client> implements SqlStore<Client> {
   readonly executor: SqlExecutor<Client>;
   /** The executor, wrapped so that it retries a statement after a conflict, such as a deadlock. */
@@ -188,6 +194,11 @@ class TableStore<Client> implements SqlStore<Client> {
     const { table, schema } = other.#tableName;
     return this.executor === other.executor && this.#tableName.table === table &&
       this.#tableName.schema === schema;
+  }
+
+  /** Ignores the case, as a database may, and the schema, which a connection may supply. */
+  hasTableNameOf(other: TableStore<unknown>): boolean {
+    return this.#tableName.table.toLowerCase() === other.#tableName.table.toLowerCase();
   }
 
   async migrate(): Promise<void> {

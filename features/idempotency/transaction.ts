@@ -27,9 +27,8 @@ import { type Snapshot, takeSnapshot } from "./data_snapshot.ts";
 import { identify } from "./identity.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
 import { CLAIMING_STORE_METHODS } from "./plugin.ts";
-import { runOncePerMark } from "./run_transactions.ts";
+import { runOncePerMark, type TransactionEnd } from "./run_transactions.ts";
 import type { SqlStore } from "./sql_store.ts";
-import { warnOfSecondTransaction } from "./warnings.ts";
 
 /**
  * How many lost connections and read-only errors per delivery count as outages, and so use no
@@ -125,7 +124,7 @@ export function withTransaction<
     const ownIdentity = identify(ctx, settings.key);
     const heldClaim = findHeldClaim(ctx, store, settings.key && ownIdentity?.id);
     const snapshot = takeSnapshot(data);
-    const transact = async (): Promise<unknown> => {
+    const transact = async (): Promise<TransactionEnd> => {
       let result: unknown;
       let handlerRan = false;
       const runHandler = async (tx: SqlTransaction<Client>): Promise<void> => {
@@ -142,15 +141,11 @@ export function withTransaction<
           runHandler,
         );
       await (heldClaim ? work(heldClaim) : runWithClaim(store, settings, ctx, ownIdentity, work));
-      // The handler was skipped as a duplicate, yet this run has itself written a mark, so two
-      // executors may reach one table. A retry is exempt: an earlier attempt may have committed.
-      const isSuspect = !handlerRan && ctx.attempt === 1 && settings.key === undefined;
-      if (isSuspect && isWorkerContext(ctx) && ctx["~run"].hasMark) warnOfSecondTransaction(ctx);
-      return result;
+      return { wasSkipped: !handlerRan, result };
     };
-    if (!isWorkerContext(ctx)) return await transact();
+    if (!isWorkerContext(ctx)) return (await transact()).result;
     const id = (heldClaim ?? ownIdentity)?.id;
-    return await runOncePerMark(ctx, { store, id, handler, data, snapshot }, transact);
+    return await runOncePerMark(ctx, { store, id, handler, data, snapshot, settings }, transact);
   };
 }
 

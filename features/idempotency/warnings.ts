@@ -30,14 +30,6 @@ export function warnOfFailureAfterMark(ctx: HandlerContext): void {
   warnOncePerRun(ctx, "workAfterMark", message);
 }
 
-/** Warns that two stores with different executors seem to share a table, and so share one mark. */
-export function warnOfSecondTransaction(ctx: HandlerContext): void {
-  const message = `Message '${ctx.messageId}' reached 'withTransaction' twice, but only one call ` +
-    "can commit, because a table marks each message as handled only once. Combine the steps into " +
-    "one transaction, or give each step a store with its own 'table'";
-  warnOncePerRun(ctx, "workAfterMark", message);
-}
-
 function warnOncePerRun(ctx: HandlerContext, code: WarningCode, message: string): void {
   if (!isWorkerContext(ctx)) return;
   const run = ctx["~run"];

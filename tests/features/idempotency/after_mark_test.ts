@@ -207,20 +207,82 @@ testSteps(
   { handlerTimeoutMs: 500 },
 );
 
-test("two executors that reach one table cause the warning workAfterMark", async () => {
-  const database = new DatabaseSync(":memory:");
-  const stores = [sqlStore(sqliteExecutor(database)), sqlStore({ ...sqliteExecutor(database) })];
-  await stores[0]!.migrate();
-  const seen = recorder();
-  const bq = new BabelQueue(memory(), { onEvent: seen }).handle(URN, async (data, ctx) => {
-    for (const store of stores) await withTransaction(store, () => {})(data, ctx);
-  });
+/** Runs `work` with two stores that have the same table name but different executors. */
+async function withTwoExecutors(
+  databaseCount: 1 | 2,
+  work: (bq: BabelQueue, stores: readonly [SqlStore, SqlStore]) => Promise<void>,
+): Promise<void> {
+  const databases = Array.from({ length: databaseCount }, () => new DatabaseSync(":memory:"));
+  const stores = [
+    sqlStore(sqliteExecutor(databases[0]!)),
+    sqlStore({ ...sqliteExecutor(databases.at(-1)!) }),
+  ] as const;
+  for (const store of stores) await store.migrate();
+  const bq = new BabelQueue(memory(), { deadLetter: true, retry: { baseMs: 0 }, onEvent() {} });
   try {
-    await bq.publish(URN, {});
-    await bq.consume({ waitMs: 0 });
-    assert.deepEqual(seen.of("warning").map(({ code }) => code), ["workAfterMark"]);
+    await work(bq, stores);
   } finally {
     await bq.close();
-    database.close();
+    for (const database of databases) database.close();
   }
-});
+}
+
+for (const attempt of [1, 2]) {
+  test(`a second transaction through another executor of one table is dead-lettered in attempt ${attempt}`, () =>
+    withTwoExecutors(1, async (bq, [first, second]) => {
+      const steps: string[] = [];
+      bq.handle(URN, async (data, ctx) => {
+        await withTransaction(first, () => steps.push("a"))(data, ctx);
+        if (ctx.attempt < attempt) throw new Error("busy");
+        await withTransaction(second, () => steps.push("b"))(data, ctx);
+      });
+      await bq.publish(URN, {});
+      await bq.consume({ waitMs: 0 });
+
+      assert.deepEqual(steps, ["a"]);
+      const letters = await Array.fromAsync(bq.peek("default.dlq"));
+      assert.equal(letters.length, 1);
+      assert.match(new TextDecoder().decode(letters[0]!.body), /Cannot run a second transaction/);
+    }));
+}
+
+test("a step that is repeated through another executor of one table returns its first result", () =>
+  withTwoExecutors(1, async (bq, stores) => {
+    let runs = 0;
+    const step = (): number => ++runs;
+    const results: unknown[] = [];
+    bq.handle(URN, async (data, ctx) => {
+      for (const store of stores) results.push(await withTransaction(store, step)(data, ctx));
+    });
+    await bq.publish(URN, {});
+    assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
+    assert.deepEqual(results, [1, 1]);
+  }));
+
+test("with two databases, a second step that another delivery has committed is only skipped", () =>
+  withTwoExecutors(2, async (bq, [first, second]) => {
+    const steps: string[] = [];
+    bq.handle(URN, async (data, ctx) => {
+      await withTransaction(first, () => steps.push("a"))(data, ctx);
+      await withTransaction(second, () => steps.push("b"))(data, ctx);
+    });
+    await second.remember(await bq.publish(URN, {}));
+    assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
+    assert.deepEqual(steps, ["a"]);
+  }));
+
+test("with two databases, a retry commits an outer step whose nested step is skipped", () =>
+  withTwoExecutors(2, async (bq, [first, second]) => {
+    const steps: string[] = [];
+    bq.handle(
+      URN,
+      withTransaction(first, async (data, ctx) => {
+        await withTransaction(second, () => steps.push("inner"))(data, ctx);
+        if (ctx.attempt === 1) throw new Error("busy");
+        steps.push("outer");
+      }),
+    );
+    await bq.publish(URN, {});
+    assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
+    assert.deepEqual(steps, ["inner", "outer"]);
+  }));

@@ -70,8 +70,11 @@ interface JoinedWorker {
   /** The run times of handlers, by key. Only a fair worker has them. */
   readonly durations: Durations | undefined;
   readonly line: Line;
-  /** Resolves when the worker knows whether an operator has paused its queue. */
-  readonly knowsPause: Promise<void>;
+  /**
+   * Resolves when the worker knows whether an operator has paused its queue, or the store has
+   * failed. It resolves with an error if the store has refused its server.
+   */
+  readonly firstReport: Promise<Error | undefined>;
 }
 
 /** One client's link to its companion. */
@@ -231,7 +234,7 @@ export class Link implements CompanionLink {
       runs,
       durations: isFair ? new Durations() : undefined,
       line: this.#lines.join(queue, isFair),
-      knowsPause: this.#presence.join(worker, runs),
+      firstReport: this.#presence.join(worker, runs).then(() => this.calls.serverRefusal),
     });
     this.releaser.start();
   }
@@ -247,7 +250,10 @@ export class Link implements CompanionLink {
 
   async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
     const joined = this.#workers.get(queue);
-    await joined?.knowsPause;
+    // Unlike an outage, a refusal does not end by itself. The worker would ignore pauses, and
+    // never release a timer.
+    const serverRefusal = await joined?.firstReport;
+    if (serverRefusal) throw serverRefusal;
     const crashCounts = joined && options.deadLetterQueue !== undefined
       ? new CrashCounts(this.calls, this.host.clock, this.names.of(queue))
       : undefined;
@@ -367,7 +373,11 @@ export class Link implements CompanionLink {
     signal: AbortSignal,
   ): Promise<readonly PublishOutcome[]> {
     // A timer for a name that the transport refuses could never be released.
-    this.host.transport.forCompanion?.checkName?.(queue);
+    const { forCompanion } = this.host.transport;
+    forCompanion?.checkName?.(queue);
+    const refusal = forCompanion?.["~refusalOf"]?.(queue)?.then((cause) =>
+      cause && new Error(`Cannot publish to '${queue}': ${cause.message}`, { cause })
+    );
     const nowMs = this.host.clock.now();
     const timerWrites = messages.map((
       { delayMs = 0, dueAtMs = nowMs + delayMs, cancelId, ...message },
@@ -379,6 +389,7 @@ export class Link implements CompanionLink {
           isNew: message.canonical,
           caller: messages,
           signal,
+          refusal,
         }).then(
           asPublishOutcome,
           asFailedOutcome,

@@ -124,6 +124,7 @@ export function artemis(
     forCompanion: {
       // Returns the address of `address::queue`, and undefined for a plain queue name.
       sourceOf: (queue) => /^(.+)::/s.exec(queue)?.[1],
+      "~refusalOf": (queue) => openState?.firstPublishes.checkNewTimer(queue),
       propertiesOf(delivery) {
         const received = nativeMessages.get(delivery);
         // The message is moving to the companion store, and will come back as a copy. Warn if the

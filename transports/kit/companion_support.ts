@@ -33,6 +33,13 @@ export interface CompanionSupport {
     queue: string,
     message?: { readonly body: Uint8Array; readonly headers?: Readonly<Record<string, string>> },
   ): void;
+  /**
+   * Asks the broker whether a new message for the queue would reach nobody, and resolves with the
+   * reason if so. It never rejects. Returns no promise if there is nothing to ask.
+   *
+   * @internal
+   */
+  "~refusalOf"?(queue: string): Promise<Error | undefined> | undefined;
   /** Returns a queue's canonical name, including the prefix, however `queue` is spelled. */
   fullNameOf?(queue: string): string;
   /** Returns the topic or address that feeds a queue, if its name differs from the queue's. */

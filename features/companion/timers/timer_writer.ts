@@ -39,6 +39,7 @@ const CONFIRMED: PublishOutcome = { status: "confirmed" };
 interface Write extends VersionWrite {
   readonly put: typeof putNew;
   readonly signal: AbortSignal | undefined;
+  readonly refusal: WriteOptions["refusal"];
 }
 
 export interface WriteOptions {
@@ -52,6 +53,11 @@ export interface WriteOptions {
   readonly caller?: object;
   /** If it aborts while the write is still queued, the timer is not sent. */
   readonly signal?: AbortSignal;
+  /**
+   * The broker's pending check of the queue. If it resolves with an error, the write fails. The
+   * write waits for it inside its batch, so that later writes and cancels cannot overtake it.
+   */
+  readonly refusal?: Promise<Error | undefined> | undefined;
 }
 
 /** Writes a client's timers. Writes to the same id stay in order, so the last publish wins. */
@@ -183,7 +189,7 @@ export class TimerWriter {
     atMs: number,
     options: WriteOptions,
   ): Promise<PublishOutcome> {
-    const { cancelId, isCopy, signal } = options;
+    const { cancelId, isCopy, signal, refusal } = options;
     const parentVersion = cancelId && runningVersionOf(cancelId);
     const timer = this.timerOf(queue, message, atMs, options, parentVersion);
     const { id, version, data } = timer;
@@ -191,7 +197,8 @@ export class TimerWriter {
     const isCancelableRetry = isCopy === true && id !== version;
     const put = isCancelableRetry || parentVersion ? putFromHandlers : putNew;
     const caller = id === version ? options.caller : undefined;
-    const pendingOutcome = this.#batcher.submit({ timer, parent: parentVersion, put, signal }, {
+    const write = { timer, parent: parentVersion, put, signal, refusal };
+    const pendingOutcome = this.#batcher.submit(write, {
       id,
       bytes: data.length,
       caller,
@@ -212,10 +219,16 @@ export class TimerWriter {
 
   /** Makes one store call for each `put` function, and skips aborted writes. It never rejects. */
   async #writeAll(writes: readonly Write[], evenIfFull: boolean): Promise<PublishOutcome[]> {
-    // An aborted write is grouped under `undefined`. The writes of a group share one outcome,
-    // apart from those that have their own.
-    const putFunctions = writes.map(({ put, signal }) => signal?.aborted ? undefined : put);
     const ownOutcomes = new Map<VersionWrite, PublishOutcome>();
+    for (const write of writes) {
+      const error = write.refusal && await write.refusal;
+      if (error) ownOutcomes.set(write, failedOutcome(error));
+    }
+    // An aborted or refused write is grouped under `undefined`. The writes of a group share one
+    // outcome, apart from those that have their own.
+    const putFunctions = writes.map((write) =>
+      write.signal?.aborted || ownOutcomes.has(write) ? undefined : write.put
+    );
     const outcomes = new Map<Write["put"] | undefined, PublishOutcome>();
     await Promise.all([...new Set(putFunctions)].map(async (put) => {
       const batch = writes.filter((_, index) => putFunctions[index] === put);

@@ -81,7 +81,8 @@ export class Presence {
       void outsideTrace(() => this.#reportPeriodically(this.#stopReporting.signal));
     }
     const firstReport = this.#requestReport();
-    if (!this.#calls.isDown) return firstReport;
+    // A refusal fails the worker's start, so find out whether it still holds.
+    if (!this.#calls.isDown || this.#calls.serverRefusal) return firstReport;
     this.#applyPauses();
     return Promise.resolve();
   }

@@ -30,6 +30,8 @@ export class FirstPublishes {
   readonly #connection: BrokerConnection;
   readonly #clock: Clock;
   readonly #states: Map<string, NameState> = new BoundedMap(MAX_NAMES);
+  /** The checks that messages are waiting for, by name. */
+  readonly #pendingChecks: Map<string, Promise<Error | undefined>> = new Map();
   /** True once the management API refuses access. Checks then stop, as it logs each refusal. */
   #isAccessDenied = false;
 
@@ -50,8 +52,25 @@ export class FirstPublishes {
       this.#connection.product === ARTEMIS_PRODUCT;
   }
 
+  /**
+   * Like `check`, for a message that will wait in the companion. That needs no broker, so the name
+   * is not checked while the connection is down.
+   */
+  checkNewTimer(name: string): Promise<Error | undefined> | undefined {
+    if (!this.#connection.up) return undefined;
+    this.announce(name);
+    return this.needsCheck(name) ? this.check(name) : undefined;
+  }
+
   /** Returns the reason for refusing the waiting messages, if there is one. Never rejects. */
-  async check(name: string): Promise<Error | undefined> {
+  check(name: string): Promise<Error | undefined> {
+    const check = this.#pendingChecks.get(name) ??
+      this.#checkNow(name).finally(() => this.#pendingChecks.delete(name));
+    this.#pendingChecks.set(name, check);
+    return check;
+  }
+
+  async #checkNow(name: string): Promise<Error | undefined> {
     const state = this.#states.get(name);
     const verdict = state instanceof Error ? Promise.resolve(state) : this.#findRefusal(name);
     const isInTime = await sleep(this.#clock, MAX_WAIT_MS, verdict);

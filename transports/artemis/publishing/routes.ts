@@ -12,6 +12,7 @@
 import { BabelQueueError, firstOf, type Outgoing, type PublishOutcome } from "@bq/core/transport";
 import { toMessage } from "../message.ts";
 import { toUnconfirmedOutcome } from "../publisher.ts";
+import type { CopyTarget } from "../receiving/copy_targets.ts";
 import { checkPutBack } from "../receiving/filters.ts";
 import { fromNative } from "../receiving/original.ts";
 import type { SourceSetup } from "../subscription.ts";
@@ -60,6 +61,9 @@ export function publish(
       // These must reach exactly this queue, so the target may be `address::queue`.
       return firstOf(copyTargets.targetFor(queue), signal).then(
         (target) => {
+          if (route.kind === "timer" && mayBeTopic(target, setup)) {
+            setup.firstPublishes.announce(target.name);
+          }
           const error = route.kind === "putBack" ? checkPutBack(target, amqpMessages) : undefined;
           return error === undefined ? send(target.name) : failAll(error);
         },
@@ -73,6 +77,11 @@ export function publish(
         error === undefined ? send(queue) : failAll(error)
       );
   }
+}
+
+/** Returns true if the management API was able to look the target up, and found no anycast queue. */
+function mayBeTopic({ settings, isAssumed }: CopyTarget, { deliveryLimits }: SourceSetup): boolean {
+  return settings?.["routingType"] !== "ANYCAST" && !isAssumed && !deliveryLimits.isRefused;
 }
 
 function noSchedulerError(queue: string): Error {

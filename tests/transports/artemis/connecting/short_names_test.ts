@@ -86,6 +86,36 @@ brokerTest(
 );
 
 brokerTest(
+  "a publish through the companion rejects a short name, and accepts the full name",
+  async (fixture) => {
+    const fullName = await createQueueOnOtherAddress(fixture, fixture.queue);
+    const transport = artemis(fixture.url, { scheduler: false });
+    const { bq } = fixture.client({ companion: memoryCompanion() }, transport);
+    await Promise.all(
+      [{ delayMs: 60_000 }, { cancelable: true }].map((options) =>
+        assert.rejects(bq.publish(SAMPLE_URN, {}, options), advisesFullName(fullName))
+      ),
+    );
+    await bq.publish(SAMPLE_URN, {}, { queue: fullName, delayMs: 60_000 });
+    assert.equal((await bq.size(fullName)).timers, 1);
+  },
+);
+
+brokerTest(
+  "cancel() removes a publish that still waits for the check of its name",
+  async (fixture) => {
+    const { bq } = fixture.client({ companion: memoryCompanion() });
+    // The first publish connects, and loads the companion.
+    await bq.publish(SAMPLE_URN, {}, { queue: fixture.dead, cancelable: true });
+    const [, wasCancelled] = await Promise.all([
+      bq.publish(SAMPLE_URN, {}, { messageId: "a", cancelable: true }),
+      bq.cancel("a"),
+    ]);
+    assert.equal(wasCancelled, true);
+  },
+);
+
+brokerTest(
   "redrive() rejects a short name as toQueue, and accepts the full name",
   async (fixture) => {
     const fullName = await createQueueOnOtherAddress(fixture, fixture.queue);

@@ -37,7 +37,9 @@ interface Topic {
 /** The state of a newly created topic. */
 const UNTOUCHED = { routing: ["MULTICAST"], billing: 0, mail: 0 };
 
-async function createTopic({ peer, queue: address }: Fixture): Promise<Topic> {
+async function createTopic(
+  { peer, queue: address }: Pick<Fixture, "peer" | "queue">,
+): Promise<Topic> {
   const queryManagement = async (
     resource: string,
     operation: string,
@@ -173,20 +175,41 @@ brokerTest(
 );
 
 brokerTest(
-  "a due timer for a topic causes a warning, and creates no stray queue",
+  "a cancelable publish to a topic is refused, and stores no timer",
   async (fixture, topic) => {
-    const { bq, seen } = fixture.client({ queue: topic.billing, companion: memoryCompanion() });
-    const handled = Promise.withResolvers<void>();
-    const running = bq.handle(SAMPLE_URN, () => handled.resolve()).run();
-    await bq.publish(SAMPLE_URN, {});
-    await handled.promise;
-    await bq.publish(SAMPLE_URN, {}, { queue: topic.address, delayMs: 50, cancelable: true });
-    await eventually(() => seen.of("warning").some(({ message }) => /multicast/.test(message)));
-    await bq.close();
-    await running;
-    assert.deepEqual(await topic.state(), UNTOUCHED);
+    const { bq } = fixture.client({ companion: memoryCompanion() });
+    await assert.rejects(bq.publish(SAMPLE_URN, {}, { delayMs: 50, cancelable: true }), {
+      code: "publish_failed",
+      message: /^Cannot publish to .* it is a multicast address/,
+    });
+    assert.equal((await bq.size(topic.billing)).timers, 0);
   },
 );
+
+for (const name of ["billing", "address"] as const) {
+  const worker = name === "billing" ? "a subscription" : "the topic's address";
+  brokerTest(
+    `a timer that is due after its address became a topic is kept by a worker on ${worker}`,
+    async (fixture) => {
+      const address = `later.${fixture.queue}`;
+      const companion = memoryCompanion();
+      const { bq: publisher } = fixture.client({ queue: address, companion });
+      await publisher.publish(SAMPLE_URN, {}, { cancelable: true });
+      const topic = await createTopic({ peer: fixture.peer, queue: address });
+
+      const { bq, seen } = fixture.client({ queue: topic[name], companion });
+      const running = bq.handle(SAMPLE_URN, () => {}).run();
+      const isRefusal = ({ code, message }: { code: string; message: string }): boolean =>
+        code === "timerFailed" && /multicast/.test(message);
+      await eventually(() => seen.of("warning").some(isRefusal));
+      await bq.close();
+      await running;
+
+      assert.equal((await publisher.size(topic.billing)).timers, 1);
+      assert.deepEqual(await topic.state(), UNTOUCHED);
+    },
+  );
+}
 
 // This test must come last, because it revokes every user's access to the management API.
 brokerTest(

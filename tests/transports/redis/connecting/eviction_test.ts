@@ -7,6 +7,7 @@
 
 import assert from "node:assert/strict";
 import { memory } from "@bq/core";
+import { companionAdmin } from "@bq/core/companion";
 import { redis, redisCompanion, transportFromUrl } from "@bq/redis";
 import {
   absentRedis,
@@ -56,6 +57,27 @@ evictionTest(
     await assert.rejects(refusing.bq.publish(URN, {}, DELAYED), REFUSAL);
     const companion = redisCompanion(url, { allowEviction: true });
     await fixture.clientOn(memory(), { companion }).bq.publish(URN, {}, DELAYED);
+  },
+);
+
+evictionTest(
+  "a worker whose companion is refused fails at its start, instead of ignoring a pause",
+  async (fixture, url) => {
+    const operator = fixture.clientOn(memory(), {
+      companion: redisCompanion(url, { allowEviction: true }),
+    });
+    await (await companionAdmin(operator.bq)).pause(fixture.queue);
+    const { bq, seen } = fixture.clientOn(memory(), { companion: redisCompanion(url) });
+    await bq.handle(URN, () => {}).publish(URN, {});
+
+    const refusal = { code: "invalid_option", message: REFUSAL };
+    await assert.rejects(bq.consume({ maxMessages: 1 }), refusal);
+    await assert.rejects(bq.run(), refusal);
+    assert.equal(seen.of("handled").length, 0);
+
+    await configure("noeviction", "0");
+    await (await companionAdmin(operator.bq)).resume(fixture.queue);
+    assert.equal((await bq.consume({ maxMessages: 1 })).handled, 1);
   },
 );
 

@@ -7,6 +7,8 @@
  * Both are rare, so quick tests (`may…`) rule them out first. These tests also see digits inside
  * strings, so a positive result needs an exact scan to confirm it. Contract: C69, C70.
  *
+ * A number that underflows, such as `1e-400`, is not reported, and is read as 0.
+ *
  * @module
  */
 

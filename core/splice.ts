@@ -7,6 +7,7 @@
  * Only its _tail_, from the _count_ `N` onwards, is replaced. Any other body is scanned, and then
  * reassembled from its edited and untouched members (key-value pairs). Contract: C55–C63.
  * Every edit also removes the _forbidden_ fields: `timestamp`, and the keys in `FORBIDDEN_META`.
+ * An edit may change the whitespace between tokens.
  *
  * @module
  */

@@ -11,6 +11,8 @@
  *    released rows, and the _successor_ (next row with the same queue and key) of a finished row.
  * 4. Other skipped rows are found when the cursor _rewinds_ to the oldest row. Rereading them is
  *    costly, so the more rows the cursor has skipped, the longer it waits before it rewinds.
+ *    About 20,000 rows are reread per second, so with a million skipped rows, it can take a minute
+ *    to notice that another process has unparked one.
  *
  * @module
  */

@@ -11,6 +11,9 @@ import { firstOf, sleep } from "../internal/util/timeouts.ts";
  * Minimum interval between two notifications from one store, because PostgreSQL serializes commits
  * that include a NOTIFY (see bench/outbox/outbox.bench.ts). A relay that has found rows polls again
  * after this interval, and then less and less often.
+ *
+ * Writes within the interval send no notification. So if the transaction that notifies is slow or
+ * rolls back, their rows wait for the next poll.
  */
 export const WAKE_INTERVAL_MS = 10;
 

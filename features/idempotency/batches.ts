@@ -37,7 +37,8 @@ const MAX_BATCH_SIZE = 64;
 
 /**
  * Creates a function that batches writes. A batch is sent in the async context of its first write.
- * Nothing is batched on workerd, where that write's request may end before the batch is sent.
+ * Nothing is batched on workerd, where that write's request may end before the batch is sent. A
+ * batched call belongs to no message's trace.
  *
  * @param hasFixedTarget Returns true if the caller's async context cannot change where a call goes.
  * @param send Sends two or more writes with distinct keys, and returns their results in order.

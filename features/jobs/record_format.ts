@@ -46,7 +46,7 @@ export interface Group {
   readonly total: number;
   /** The number of parts that are done, failed or cancelled. */
   readonly ended: number;
-  /** One bit for each part that has ended, in Base64. */
+  /** One bit for each part that has ended, lowest bit first, in Base64. */
   readonly bits: string;
   /** The parent does not run before this time, even if all parts have ended. */
   readonly notBeforeMs: number;

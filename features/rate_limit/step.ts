@@ -10,7 +10,10 @@ import { storedId } from "../idempotency/store.ts";
 import type { RateLimitGrant, RateLimitStore } from "../../runtime/api/rate_limit_store.ts";
 import { integer, refuseOption } from "../../internal/util/option_checks.ts";
 
-/** Maximum size of a limit's name. A longer name is stored as its digest. */
+/**
+ * Maximum size of a limit's name. A name that is longer, or is not plain text, is stored as its
+ * SHA-256 digest.
+ */
 export const MAX_NAME_BYTES = 255;
 /**
  * A limit stores about this many entries at most, each a group of starts that expire together. If

@@ -8,7 +8,8 @@
  * A middleware is either _built in_ (part of this library) or the user's. That matters in three
  * ways:
  *
- * - Built-in middleware may free the slot early, unless user code is still running around it.
+ * - Built-in middleware may free the slot early, unless user code is still running around it,
+ *   because user code must see at most `concurrency` messages.
  * - Built-in middleware may end the run, for example to skip a duplicate. A rate limit can
  *   therefore postpone charging the run until it reaches user code.
  * - When a handler's transaction is rolled back after a conflict, an error asks the worker for a

@@ -19,7 +19,8 @@ export type RequeueCause = "shutdown" | "paused" | "surplus";
  * - `blocked`: part of the _look-ahead_, an extra allowance for messages that others may overtake.
  *   Once that allowance is used up, a position in the window.
  * - `withSlot`: one of the worker's `concurrency` handler slots.
- * - `withoutSlot`, `delay`: nothing that another message needs. Each has its own maximum count.
+ * - `withoutSlot`, `delay`: nothing that another message needs. Each has its own maximum count, so
+ *   that a thousand duplicates neither stop the worker nor take the room of retries.
  * - `finishing`: whatever its run still holds.
  */
 export type Room = "ready" | "blocked" | "withSlot" | "withoutSlot" | "delay" | "finishing";

@@ -8,6 +8,7 @@
  *   that refused them (a limit and a key), and each group is tried again together.
  * - A long wait happens outside the worker, where that is possible: as a delay on the broker, or as
  *   a _timer_, a delayed copy in the optional companion store.
+ * - Once the worker's look-ahead is full, a short wait for a key's limit also happens outside.
  *
  * If the broker cannot delay and there is no companion, a delivery waits here for up to
  * `retry.maxLocalDelayMs`, and is then requeued. `bq timers now` cannot reach a delay on the

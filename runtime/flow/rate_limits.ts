@@ -60,6 +60,10 @@ export type Refuse = (active: ActiveDelivery, refusal: Refusal) => void;
 interface Counter {
   readonly limit: RateLimitOptions;
   readonly index: number;
+  /**
+   * `<name>/<perMs>`, such as `partner/1000`. A limit with a key appends `/<key>`. Rate limit
+   * stores keep their counters under these names.
+   */
   readonly name: string;
 }
 

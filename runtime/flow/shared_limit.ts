@@ -125,7 +125,10 @@ export class SharedLimit {
     });
   }
 
-  /** Writes a pause to the store, for the other processes. A failure is reported like any other. */
+  /**
+   * Writes a pause to the store, for the other processes. A failure is reported like any other, and
+   * only this client then observes the pause.
+   */
   pause(name: string, forMs: number): void {
     const lastAnswer = this.#lastAnswers.get(name);
     if (lastAnswer) lastAnswer.pausedUntilMs = this.#env.clock.elapsed() + forMs;

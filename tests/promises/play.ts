@@ -21,7 +21,10 @@ import { transportOf } from "./transports.ts";
 import { COMPANION, type Trial } from "./trial.ts";
 import { Workers } from "./workers.ts";
 
-/** The latency that the proxy adds in each direction, so that workers prefetch. */
+/**
+ * The latency that the proxy adds in each direction, on every broker except Kafka. Together with
+ * quick first messages, it makes the workers prefetch.
+ */
 const ONE_WAY_LATENCY_MS = 1;
 
 /**

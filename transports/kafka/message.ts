@@ -159,6 +159,7 @@ export function buildRetryRecord(
 ): OutgoingRecord {
   const { body, attempts } = settlement;
   const tier: Tier = chooseRetryTier(context.tiersMs, attempts - 1);
+  // A record that is retried on a dead-letter topic goes through the tiers of its original topic.
   const workTopic = firstHeader(source.headers, HEADER.originalTopic) || context.topic;
   return {
     topic: retryTopic(workTopic, tier.number),

@@ -24,7 +24,10 @@ export class UnsentError extends ConnectionError {}
 /** The caller cancelled the request before it was sent. This does not mean that SQS is down. */
 export class WithdrawnError extends UnsentError {}
 
-/** SQS refused an expired session token, but the credentials provider can supply a new one. */
+/**
+ * SQS refused an expired session token, but the credentials provider can supply a new one. The
+ * error is not fatal, so that an outbox relay continues.
+ */
 export class StaleTokenError extends ConnectionError {}
 
 /** The IAM action that an operation needs, by the first word of `describeFailure`'s `operation`. */

@@ -138,6 +138,8 @@ export class Feeder {
       Math.min(unservedMs, nowMs - this.#lastReleaseAtMs) >= TAKEN_BY_OTHERS_AFTER_MS
     ) {
       this.ahead = 0;
+      // Full keys must not delay the next claim now, or this worker's slots would stay idle
+      // whenever the broker prefers another worker.
       this.#picker.cancelGap();
     }
     const shortfall = wanted + targetAhead - this.ahead - bufferedCount;

@@ -281,6 +281,9 @@ export class Line {
   /**
    * Moves entries whose lease has expired, or whose claim's reply was lost, to the front of the
    * line. Left alone, they would sort after all other entries.
+   *
+   * A lost claim is recognized only by the end of its lease. So this can duplicate entries that
+   * another worker claimed in the same millisecond and is still publishing.
    */
   async recover(): Promise<void> {
     const { calls, host } = this.#parts;
@@ -317,7 +320,8 @@ export class Line {
 
   /**
    * Builds a message's entry and assigns its round. A cancelable message keeps its timer id where
-   * possible, so that `cancel` finds it. `keptIds` collects the ids that this write has kept.
+   * possible, so that `cancel` finds it. `keptIds` collects the ids that this write has kept. The
+   * `due_at` in the entry's data is the time of the move.
    */
   #createEntry(
     { delivery, key, hasHadTurn: isDue, isIdTaken }: IncomingMessage,

@@ -2,6 +2,16 @@
  * Decides whether the broker can provide a delay accurately enough by itself. If it cannot, `Link`
  * (for a publish) or `Retries` stores the message as a _timer_ in the companion instead.
  *
+ * A cancelable publish always uses a timer. For other delays, these brokers use one:
+ *
+ * - Redis `legacy`, and Pulsar with `Exclusive` or `Failover`: for every delayed publish, and for
+ *   retries of 100 ms or more.
+ * - Redis `zset` and SQS, which delay in whole seconds: below a second. SQS also uses one for a
+ *   publish beyond 15 minutes or to a FIFO queue, and for a retry beyond 12 hours.
+ * - RabbitMQ and Kafka: for a publish that no delay queue or tier (retry topic) matches exactly,
+ *   and for a retry that would arrive early or too late.
+ * - Service Bus: for retries of 100 ms or more.
+ *
  * @module
  */
 

@@ -5,7 +5,8 @@
  * - Send Message Batch is JSON. It carries any properties, but only UTF-8 bodies.
  *
  * Both requests carry the native message fields that the BabelQueue wire contract requires, such as
- * the label and the correlation id. All functions are pure. Contract: A1, A3, A5.
+ * the label and the correlation id. A message that is sent in a batch may arrive without a content
+ * type, which workers do not need. All functions are pure. Contract: A1, A3, A5.
  *
  * @module
  */

@@ -4,6 +4,7 @@
  * When a topic moves to another broker, the client silently reconnects and receives every
  * unacknowledged message again. Pulsar 4.0 also repeats messages occasionally on `Key_Shared`. A
  * duplicate cannot be dropped, because it looks like a replay after an operator resets the cursor.
+ * A message that was first sent to another consumer is not detected.
  *
  * @module
  */

@@ -9,6 +9,8 @@
  * - _plain_, `<queue>.delay.<ms>`: for a classic queue. Earlier releases use it for every type.
  * - _spare_, `<queue>.delay.0<ms>`: replaces a delay queue that is down or has `x-expires`.
  *
+ * An existing delay queue that is not chosen is left to drain.
+ *
  * Workers declare delay queues on demand. If a quorum queue is declared while a node hangs, it has
  * no replica on that node until the node restarts. `rabbitmq-queues
  * check_if_node_is_quorum_critical` lists the affected queues. `size()` does not count a due

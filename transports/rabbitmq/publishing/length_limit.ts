@@ -6,6 +6,9 @@
  * calls `tryHold` before it publishes a delayed copy. A refusal makes the worker _hold_ the
  * unacknowledged message for the delay, and run the next attempt itself.
  *
+ * The broker's wait depends on `dead_letter_worker_publisher_confirm_timeout` (180 s). Once 32
+ * refused messages are waiting, they block their whole delay queue.
+ *
  * @module
  */
 

@@ -80,7 +80,10 @@ export class Queues {
   readonly #declaredAtMs: Map<string, number> = new Map();
   /** Maps the name that `delayQueueOf` returns to the delay queue that was chosen. */
   readonly #chosenDelayQueues: Map<string, string> = new Map();
-  /** Delay queues that have left a publish unconfirmed for too long. */
+  /**
+   * Delay queues that have left a publish unconfirmed for too long, as a quorum queue without a
+   * majority does. The worker reports `writeFailed` after 20 s, and then uses the spare name.
+   */
   readonly #unresponsiveQueues: Set<string> = new Set();
   /** Work queues for which a risky delay queue has been reported. */
   readonly #warnedQueues: Once = new Once();

@@ -73,6 +73,9 @@ export class GuaranteeWarnings {
    * Warns that the connection was lost within 10 s of this transport declaring the queue (see
    * `justDeclared`). The broker confirms messages about a second before a new quorum queue itself
    * is on disk, so a broker crash may have lost them. Classic queues are not affected.
+   *
+   * The transport cannot wait for the queue to reach the disk, because AMQP does not report that,
+   * or whether another client has just created the queue.
    */
   lostAfterDeclaring(queue: string): void {
     if (!this.#isFirstTime(`new ${queue}`)) return;

@@ -67,7 +67,8 @@ export class RoleCheck {
 
   /**
    * Probes the server, and checks its role unless it is a cluster or refuses `INFO`. In those cases
-   * the probe is an `ECHO`, whose reply is ignored.
+   * the probe is an `ECHO`, whose reply is ignored. Without `INFO`, a replica is therefore detected
+   * only when it refuses a write.
    *
    * @param sender Sends the commands to `client`.
    * @throws {ConnectionError} if the server is a read-only replica.

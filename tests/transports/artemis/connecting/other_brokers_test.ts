@@ -1,6 +1,10 @@
 /**
  * Tests the Artemis transport (`transports/artemis/`) on ActiveMQ Classic and Qpid Broker-J, which
  * also speak AMQP 1.0. Both run the shared suites, and `OTHER_BROKERS` lists how they differ.
+ * They also differ in two ways that it does not list:
+ *
+ * - A delayed message is about half a second late on Classic, and up to 30 s late on Qpid.
+ * - A message that no client can decode is poison on Classic. Qpid refuses it when it is sent.
  *
  * A _link_ is one AMQP sender or receiver. A message's _delivery count_ is the number of earlier
  * deliveries that the broker has counted.

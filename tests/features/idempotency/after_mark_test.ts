@@ -286,3 +286,19 @@ test("with two databases, a retry commits an outer step whose nested step is ski
     assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
     assert.deepEqual(steps, ["inner", "outer"]);
   }));
+
+testSteps(
+  "a timeout after the transaction has committed the plugin's mark causes the warning workAfterMark",
+  async ({ bq, store, seen }) => {
+    bq.use(idempotent(store)).handle(URN, async (data, ctx) => {
+      await withTransaction(store, () => {})(data, ctx);
+      await new Promise((resolve) => ctx.signal.addEventListener("abort", resolve));
+      ctx.signal.throwIfAborted();
+    });
+    await bq.publish(URN, {});
+    void bq.run();
+    await seen.waitFor("warning");
+    assert.deepEqual(seen.of("warning").map(({ code }) => code), ["workAfterMark"]);
+  },
+  { handlerTimeoutMs: 500 },
+);

@@ -138,7 +138,10 @@ export function emptyTally(): Tally {
   return Object.fromEntries(entries);
 }
 
-/** The worker stops receiving while this many deliveries wait out a delay in it. */
+/**
+ * The worker stops receiving while this many deliveries wait out a delay in it. It never skips a
+ * retry's delay to make room.
+ */
 export const MAX_DELAYED_LOCALLY = 10_000;
 
 /** The worker stops receiving when the bodies that wait without a slot reach this total size. */

@@ -11,7 +11,8 @@
  * On an ordered subscription, a worker with `concurrency` above 1 runs its prefetched messages even
  * if its handlers become slow. With `concurrency: 1` it requeues them, and Pulsar gets them back
  * when the slow handler finishes. A manual pause likewise closes the consumer only after the
- * running handlers finish. A rate limit or an open circuit breaker keeps the consumer open.
+ * running handlers finish. A resume waits for them too, and another worker may take over meanwhile.
+ * A rate limit or an open circuit breaker keeps the consumer open.
  *
  * @module
  */

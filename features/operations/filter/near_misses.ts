@@ -8,7 +8,7 @@
  * @module
  */
 
-import { isObject, ownProperty } from "../../../core/fold.ts";
+import { isObject } from "../../../core/fold.ts";
 import type { ParsedMessage } from "../model/message.ts";
 import type { FilterTerm } from "./fields.ts";
 import { findLiteralListSlips, formatTerm } from "./slips.ts";
@@ -105,7 +105,7 @@ function findSimilarPaths({ field, path }: FilterTerm, message: ParsedMessage): 
   const root = field === "data"
     ? message.data
     : field === "meta"
-    ? ownProperty(message.parsed, "meta")
+    ? message.meta
     : message.stored.headers;
   return path.reduce<string[][]>((prefixes, typed) =>
     prefixes.flatMap((prefix) => {

@@ -125,7 +125,7 @@ export function readFieldValues(
     case "data":
       return valuesAtPath(message.data ?? undefined, term.path);
     case "meta":
-      return valuesAtPath(ownProperty(message.parsed, "meta"), term.path);
+      return valuesAtPath(message.meta, term.path);
     case "header": {
       const name = term.path[0]!.toLowerCase();
       const headers = Object.entries(message.stored.headers);

@@ -12,7 +12,7 @@ import type { JsonObject } from "../../../core/envelope.ts";
 import { isObject, ownProperty, urnOrEmpty } from "../../../core/fold.ts";
 import { describeVersion, versionGate } from "../../../core/version_gate.ts";
 import { type BodyLimits, findExceededLimit } from "../../../core/limits.ts";
-import { mayHoldLongInteger } from "../../../core/numbers.ts";
+import { mayHoldLongInteger, parseExactly } from "../../../core/numbers.ts";
 import { readEnvelope, type Validation } from "../../../core/reading.ts";
 import { nestsTooDeep } from "../../../core/scan.ts";
 import { decodeUtf8Lossy, encodeUtf8 } from "../../../core/text.ts";
@@ -105,12 +105,16 @@ export class ParsedMessage {
   readonly stored: RawMessage;
   /** The body as text; empty if the body exceeds a limit. */
   readonly text: string;
-  /** The parsed body; undefined if it is not JSON, exceeds a limit or nests too deeply. */
+  /**
+   * The parsed body; undefined if it is not JSON, exceeds a limit or nests too deeply. Integers
+   * beyond 2^53 are rounded here, but not in `data` and `meta`.
+   */
   readonly parsed: unknown;
   readonly deadLetter: FoundDeadLetter | null;
   /** Describes the limit that the body exceeds, or null if there is none. */
   readonly #limitViolation: string | null;
   #validation: Validation | undefined;
+  #exactlyParsed: unknown;
 
   constructor(queue: string, stored: RawMessage, limits: Required<BodyLimits>) {
     this.queue = queue;
@@ -192,6 +196,13 @@ export class ParsedMessage {
     if (!isObject(data)) return null;
     // `JSON.parse` rounds long integers, whereas the codec's reader returns them as `bigint`.
     return mayHoldLongInteger(this.text) ? this.#validate().data : data as JsonObject;
+  }
+
+  /** The body's `meta`, whatever its type, with integers beyond 2^53 as `bigint`. */
+  get meta(): unknown {
+    if (this.parsed === undefined) return undefined;
+    this.#exactlyParsed ??= mayHoldLongInteger(this.text) ? parseExactly(this.text) : this.parsed;
+    return ownProperty(this.#exactlyParsed, "meta");
   }
 
   get problem(): string | null {

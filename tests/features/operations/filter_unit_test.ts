@@ -115,6 +115,29 @@ for (const [where, names] of Object.entries(MATCHES)) {
   });
 }
 
+/** As a number, each of these neighbours would be 9007199254740992. */
+const SHOP_IDS = ["9007199254740992", "9007199254740993"];
+
+const LONG_INTEGER_TERMS = [
+  { term: "shop.id:9007199254740993", selected: ["9007199254740993"] },
+  { term: "shop.id:9007199254740992", selected: ["9007199254740992"] },
+  { term: "shop.id!=9007199254740993", selected: ["9007199254740992"] },
+  { term: "shop.id>9007199254740992", selected: ["9007199254740993"] },
+  { term: "shop.id:*993", selected: ["9007199254740993"] },
+  { term: "shop~993", selected: ["9007199254740993"] },
+];
+
+for (const field of ["data", "meta"]) {
+  for (const { term, selected } of LONG_INTEGER_TERMS) {
+    test(`the filter '${field}.${term}' compares every digit of an integer beyond 2^53`, () => {
+      const { matches } = compileFilter(`${field}.${term}`, NOW_MS);
+      const messageOf = (id: string): ParsedMessage =>
+        parseMessage(`{"job":"urn:babel:orders:created","${field}":{"shop":{"id":${id}}}}`);
+      assert.deepEqual(SHOP_IDS.filter((id) => matches(messageOf(id))), selected);
+    });
+  }
+}
+
 /** `marked` is the part of the filter that the error's `position` and `length` point to. */
 const INVALID_FILTERS = [
   {

@@ -69,6 +69,9 @@ export interface RedriveOptions {
    * encrypted. `record` is the `dead_letter` field, which is empty if the broker itself
    * dead-lettered the message. Up to 100 calls run concurrently.
    *
+   * An integer beyond 2^53 in `data` or `meta` keeps its digits, as for a handler without a schema,
+   * and so is usually a `bigint`.
+   *
    * If `max` is not set and the transport can remove individual messages, the unselected messages
    * stay in place. Otherwise, each call must finish before the message's lease expires.
    *

@@ -12,6 +12,7 @@ import { EnvelopeCodec } from "../../core/codec.ts";
 import type { DeadLetter, Envelope } from "../../core/envelope.ts";
 import { versionGate } from "../../core/version_gate.ts";
 import { readEnvelope } from "../../core/reading.ts";
+import { metaForHandler, readForHandler } from "../../runtime/delivery/long_integers.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import { queueNameOf, resolveOriginQueue } from "./home.ts";
 import type { ResolvedOptions } from "./options.ts";
@@ -61,9 +62,12 @@ export async function plan(
       ? queueNameOf(recordedQueue)
       : resolveOriginQueue(nonBlank(brokerCause?.queue), reader.metaQueue));
   if (select) {
+    // A rounded id could select another customer's message, so read integers as a handler does.
+    const { data } = readForHandler(message.body, undefined, body);
+    const meta = metaForHandler(message.body, undefined, body);
     // Fill in `data` and `meta`, so that one foreign message without them cannot make every
     // filter throw.
-    const envelope = { ...stored, data: body.data ?? {}, meta: body.meta } as unknown as Envelope;
+    const envelope = { ...stored, data: data ?? {}, meta } as unknown as Envelope;
     if (!await select(envelope, deadLetter)) return skip("notSelected");
   }
   if (to === null || to === from) return skip("noTarget");

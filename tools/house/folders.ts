@@ -139,6 +139,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "delivery/companion_link.ts",
     "delivery/decide.ts",
     "delivery/lease.ts",
+    "delivery/long_integers.ts",
     "delivery/outage.ts",
     "delivery/rerun_error.ts",
     "publish/body_change.ts",

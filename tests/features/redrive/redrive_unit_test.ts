@@ -489,3 +489,49 @@ for (const { owner, recorded, topics, to } of SPELLINGS) {
     },
   );
 }
+
+/** Returns a dead letter that has the integer `shop` in both `data` and `meta`. */
+function deadLetterOfShop(shop: string, lang: string = "go"): string {
+  return deadLetter(`of-${shop}`, {}, { data: `{"shop":${shop}}` })
+    .replace('"lang":"go"', `"lang":"${lang}","shop":${shop}`);
+}
+
+for (const field of ["data", "meta"] as const) {
+  testRedrive(
+    `lets select tell an integer beyond 2^53 in ${field} from its neighbour`,
+    // As a number, each of these would be 9007199254740992.
+    [deadLetterOfShop("9007199254740992"), deadLetterOfShop("9007199254740993")],
+    async (bq) => {
+      await redrive(bq, DLQ, {
+        select: (message) => String(message[field]["shop"]) === "9007199254740992",
+      });
+      assert.deepEqual(await bodiesOn(bq, DLQ), [deadLetterOfShop("9007199254740993")]);
+      assert.equal((await bq.size("orders")).ready, 1);
+    },
+  );
+}
+
+/** These follow the rules for a handler without a schema. */
+const LONG_INTEGERS = [
+  { lang: "go", literal: "100000000000000000000", expected: 100000000000000000000n },
+  // JavaScript may have sent a number, and this number prints the same digits.
+  { lang: "node", literal: "100000000000000000000", expected: 1e20 },
+  { lang: "node", literal: "9007199254740993", expected: 9007199254740993n },
+];
+
+for (const { lang, literal, expected } of LONG_INTEGERS) {
+  testRedrive(
+    `passes ${literal} from '${lang}' to select as a ${typeof expected}`,
+    [deadLetterOfShop(literal, lang)],
+    async (bq) => {
+      const seen: object[] = [];
+      await redrive(bq, DLQ, {
+        select({ data, meta }) {
+          seen.push({ data: data["shop"], meta: meta["shop"] });
+          return true;
+        },
+      });
+      assert.deepEqual(seen, [{ data: expected, meta: expected }]);
+    },
+  );
+}

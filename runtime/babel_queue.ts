@@ -1,25 +1,20 @@
 /**
  * Defines `BabelQueue`, the client with which applications publish and consume messages.
  *
- * The class is a facade. Its constructor wires these parts together, and most methods delegate:
+ * The class is a facade: it documents the public methods, and most of them delegate.
  *
- * - `Connection` opens the _transport_, the adapter for one broker, on first use.
- * - `Publisher` validates, encodes and sends messages.
- * - `Router` maps each _URN_, the name of a message type, to its handler.
- * - `WorkerPool` starts and stops the workers, one for each queue that is consumed.
- * - `EventHub` delivers events to the application and to plugins.
- * - The optional _companion_ is a Redis or SQL store for features that the broker does not have,
- *   such as schedules and cancelable messages. The client reaches it through a `CompanionLink`.
+ * - `client_parts.ts` creates the parts that do the work, such as the publisher and the workers.
+ * - `registration.ts` adds handlers and plugins to those parts.
+ * - `lifecycle.ts` closes them, and reports their health.
+ * - `inspect.ts` browses and counts the messages of a queue.
+ * - `client_internals.ts` gives features such as the outbox access beyond the public methods.
  *
  * @module
  */
 
-import { BabelQueueError } from "../core/errors.ts";
 import type { JsonObject } from "../core/envelope.ts";
+import { BabelQueueError } from "../core/errors.ts";
 import { abortSignal, checkOptions } from "../internal/util/option_checks.ts";
-import { closedError } from "../transports/kit/rules.ts";
-import { Deadlines } from "../internal/util/deadlines.ts";
-import { sleep } from "../internal/util/timeouts.ts";
 import type {
   Peeked,
   PeekOptions,
@@ -29,38 +24,14 @@ import type {
   Transport,
 } from "../transports/kit/transport.ts";
 import type { BatchHandler } from "./api/batch_handler.ts";
-import { Connection } from "./connection/connection.ts";
 import type { Handler } from "./api/context.ts";
-import {
-  type CompanionLink,
-  type CompanionSlot,
-  companionSlot,
-  type DeclaredSchedule,
-} from "./delivery/companion_link.ts";
-import { deadLetterQueueOf } from "./delivery/decide.ts";
-import { type BabelQueueEvent, EventHub } from "./api/events.ts";
-import {
-  assertFair,
-  assertKeySource,
-  assertPushable,
-  obstacleToFairness,
-} from "./api/flow_options.ts";
-import { addPlugin, type HandlerRunner } from "./delivery/handler.ts";
+import type { BabelQueueEvent } from "./api/events.ts";
+import { assertFair, assertKeySource } from "./api/flow_options.ts";
 import type { Health } from "./api/health.ts";
 import type { ClientInternals } from "./api/internals.ts";
-import { countQueue, type InspectionDeps, peekQueue } from "./inspect.ts";
-import { isDefinition, type MessageDefinition, queueOf } from "./api/message.ts";
-import {
-  type BabelQueueOptions,
-  checkRetryOptions,
-  type ResolvedOptions,
-  resolveOptions,
-} from "./api/options.ts";
-import { retryDelayMs } from "./api/retry.ts";
-import { isBuiltInObserver, type Middleware, type Plugin, toPlugin } from "./api/plugin.ts";
-import { watchMiddlewareForMissingNext, watchPublishForMissingNext } from "./api/missing_next.ts";
-import { warnIfDataReplaced } from "./api/replaced_data.ts";
-import { type AddedPlugins, registerPlugin } from "./api/repeated_plugins.ts";
+import { type MessageDefinition, queueOf } from "./api/message.ts";
+import { type BabelQueueOptions, resolveOptions } from "./api/options.ts";
+import type { Middleware, Plugin } from "./api/plugin.ts";
 import type {
   PublishItem,
   PublishOptions,
@@ -69,8 +40,7 @@ import type {
   ScheduleRule,
   SendOptions,
 } from "./api/publish_options.ts";
-import { Publisher } from "./publish/publisher.ts";
-import { type HandleBatchOptions, type HandleOptions, Router } from "./api/router.ts";
+import type { HandleBatchOptions, HandleOptions } from "./api/router.ts";
 import {
   type ConsumeOptions,
   type ConsumeResult,
@@ -79,9 +49,13 @@ import {
   type RunOptions,
 } from "./api/run_options.ts";
 import { announceRun } from "./api/stop_signal.ts";
-import { type ScheduleTarget, summarizeQueues } from "./api/summary.ts";
+import { createInternals } from "./client_internals.ts";
+import { type ClientParts, createClientParts } from "./client_parts.ts";
 import { assertTransport } from "./connection/transport_argument.ts";
-import { WorkerPool } from "./worker/worker_pool.ts";
+import type { CompanionLink, DeclaredSchedule } from "./delivery/companion_link.ts";
+import { countQueue, peekQueue } from "./inspect.ts";
+import { Lifecycle } from "./lifecycle.ts";
+import { Registration } from "./registration.ts";
 
 /**
  * A client that publishes and consumes messages over one transport.
@@ -111,26 +85,9 @@ export class BabelQueue implements AsyncDisposable {
   readonly transport: Transport;
   /** Used by other parts of this library, such as the outbox. Applications do not need it. */
   readonly internals: ClientInternals;
-  readonly #options: ResolvedOptions;
-  readonly #hub: EventHub;
-  readonly #connection: Connection;
-  /** Runs the timeouts of all publishes on a single timer. */
-  readonly #deadlines: Deadlines;
-  readonly #publisher: Publisher;
-  readonly #router: Router = new Router();
-  /** The schedules that this client has declared, by name. */
-  readonly #schedules: Map<string, ScheduleTarget> = new Map();
-  readonly #inspection: InspectionDeps;
-  /** Records the plugins that should be added only once, in order to warn about duplicates. */
-  readonly #addedPlugins: AddedPlugins = new Map();
-  /** The plugins and settings that every handler runs with. `use` adds to it. */
-  readonly #handlerRunner: HandlerRunner;
-  readonly #pool: WorkerPool;
-  /** Holds the companion link, which loads asynchronously. Undefined without a companion. */
-  readonly #companion: CompanionSlot | undefined;
-  /** Set by the first call of `close`. `#isClosed` becomes true at the end of that shutdown. */
-  #closePromise: Promise<void> | undefined;
-  #isClosed = false;
+  readonly #parts: ClientParts;
+  readonly #lifecycle: Lifecycle;
+  readonly #registration: Registration;
 
   /**
    * Creates a client that publishes and consumes messages. It connects on first use.
@@ -144,101 +101,14 @@ export class BabelQueue implements AsyncDisposable {
    */
   constructor(transport: Transport, options: BabelQueueOptions = {}) {
     assertTransport(transport);
-    this.#options = resolveOptions(options);
-    assertKeySource(this.#options, transport);
-    assertFair(this.#options, transport, Boolean(this.#options.companion));
-    const { clock, random, onEvent, queue, limits, maxAttempts, stallAfterMs } = this.#options;
+    const resolved = resolveOptions(options);
+    assertKeySource(resolved, transport);
+    assertFair(resolved, transport, Boolean(resolved.companion));
     this.transport = transport;
-    this.#hub = new EventHub(onEvent, clock);
-    this.#deadlines = new Deadlines(clock);
-    this.#connection = new Connection(transport, clock, random, this.#hub);
-    const connection = this.#connection;
-    const emit = (event: BabelQueueEvent): void => this.#hub.emit(event);
-    const companion = this.#options.companion
-      ? companionSlot(this.#options.companion, {
-        transport,
-        clock,
-        closing: connection.closing,
-        storesCauses: this.#options.deadLetterStack,
-        emit,
-        connect: (signal) => connection.ready(signal),
-      })
-      : undefined;
-    this.#companion = companion;
-    this.#inspection = { transport, connection, clock, companion };
-    this.#publisher = new Publisher({
-      ...this.#inspection,
-      deadlines: this.#deadlines,
-      router: this.#router,
-      queue,
-      limits,
-      hub: this.#hub,
-    });
-    this.#handlerRunner = {
-      maxAttempts: this.#options.maxAttempts,
-      plugins: [],
-      layers: [],
-      checks: [],
-      replayChecks: [],
-      subscriptions: [],
-      publish: this.#publisher.publish.bind(this.#publisher),
-      emit,
-      limits,
-      copyFor: (name) => transport.forCompanion?.copyFor?.(name),
-    };
-    const sourceOf = (name: string): string | undefined => transport.forCompanion?.sourceOf?.(name);
-    this.internals = {
-      clock,
-      limits,
-      maxAttempts,
-      retryDelayMs: (attempt, { retry = {} }) =>
-        retryDelayMs({ ...this.#options.retry, ...checkRetryOptions(retry) }, attempt, 1),
-      stallAfterMs,
-      queue,
-      companion: companion?.ready,
-      companionNow: () => companion?.link,
-      handleInside: (outerMiddleware, message, handler, handleOptions) =>
-        this.#addHandler(message, handler, handleOptions, false, outerMiddleware),
-      beforeEnd: (listener) => void (this.#handlerRunner.beforeEnd = listener),
-      plugins: () => this.#handlerRunner.plugins,
-      definedQueues: () => this.#router.queuesOfDefinitions,
-      summary: () => ({
-        ...summarizeQueues(this.#router.routes, this.#schedules.values(), queue, sourceOf),
-        hasListener: this.#hub.hasListener,
-        shutdownTimeoutMs: this.#options.shutdownTimeoutMs,
-      }),
-      random,
-      connected: () => connection.up,
-      backOff: (ms, signal) => connection.backOff(ms, signal),
-      deadLetterQueueOf: (name) => deadLetterQueueOf(name, transport.policy, this.#options),
-      emit,
-      assertPushable: () => assertPushable(this.#options),
-      consumeFrom: (source, consumeOptions) => this.#pool.consumeFrom(source, consumeOptions),
-      endIfWaiting: (name) => this.#pool.endIfWaiting(name),
-      sendEncoded: this.#publisher.sendEncoded.bind(this.#publisher),
-      publishInto: (write, message, data, publishOptions, createdAtMs) =>
-        this.#publisher.publish(message, data, publishOptions, write, createdAtMs),
-    };
-    this.#pool = new WorkerPool({
-      // With a companion, workers subscribe through its link, for features such as fair queues.
-      transport: companion === undefined ? transport : {
-        policy: transport.policy,
-        subscribe: async (name, subscribeOptions) =>
-          await (await companion.ready).subscribe(name, subscribeOptions),
-      },
-      companion,
-      options: this.#options,
-      clock,
-      hub: this.#hub,
-      router: this.#router,
-      connection,
-      warned: new Set(),
-      staysInPlace: (name) => transport.forCompanion?.staysInPlace?.(name) === true,
-      sourceOf,
-      countWaiting: async (name) => (await countQueue(this.#inspection, name)).ready,
-      supportsFairOption: (name) => obstacleToFairness(transport, name) === undefined,
-      runner: this.#handlerRunner,
-    }, transport.name);
+    this.#parts = createClientParts(transport, resolved);
+    this.#lifecycle = new Lifecycle(this.#parts);
+    this.#registration = new Registration(this.#parts, this.#lifecycle);
+    this.internals = createInternals(this.#parts, this.#registration);
   }
 
   /**
@@ -261,7 +131,7 @@ export class BabelQueue implements AsyncDisposable {
    */
   async connect(options: SignalOptions = {}): Promise<void> {
     const { signal } = checkOptions(options, { signal: abortSignal });
-    await this.#connection.connect(signal);
+    await this.#parts.connection.connect(signal);
   }
 
   /**
@@ -300,7 +170,7 @@ export class BabelQueue implements AsyncDisposable {
     data: NoInfer<Input>,
     options?: PublishOptions,
   ): Promise<string> {
-    return this.#publisher.publish(
+    return this.#parts.publisher.publish(
       message as MessageDefinition<unknown, unknown>,
       data,
       options,
@@ -337,7 +207,7 @@ export class BabelQueue implements AsyncDisposable {
     items: readonly PublishItem<Input>[],
     options?: SendOptions,
   ): Promise<string[]> {
-    return this.#publisher.publishMany(items as readonly PublishItem<unknown>[], options);
+    return this.#parts.publisher.publishMany(items as readonly PublishItem<unknown>[], options);
   }
 
   /**
@@ -349,7 +219,7 @@ export class BabelQueue implements AsyncDisposable {
    * @throws {BabelQueueError} the same errors as `publish`.
    */
   publishRaw(queue: string, body: Uint8Array, options?: PublishRawOptions): Promise<void> {
-    return this.#publisher.publishRaw(queue, body, options);
+    return this.#parts.publisher.publishRaw(queue, body, options);
   }
 
   /**
@@ -418,7 +288,7 @@ export class BabelQueue implements AsyncDisposable {
     const schedule = { name, rule, message, data, options: optionsWithQueue } as DeclaredSchedule;
     await (await this.#requireCompanion("schedule")).scheduler.schedule(schedule, this.internals);
     const urn = typeof message === "string" ? message : message.urn;
-    this.#schedules.set(name, { name, urn, queue: queue ?? this.#options.queue });
+    this.#parts.schedules.set(name, { name, urn, queue: queue ?? this.#parts.options.queue });
   }
 
   /**
@@ -440,14 +310,14 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   async unschedule(name: string): Promise<boolean> {
-    this.#schedules.delete(name);
+    this.#parts.schedules.delete(name);
     return await (await this.#requireCompanion("unschedule")).scheduler.unschedule(name);
   }
 
   /** Returns the companion link. Throws if the client is closed or has no companion. */
   #requireCompanion(action: string): Promise<CompanionLink> {
-    this.#connection.throwIfClosed();
-    if (this.#companion !== undefined) return this.#companion.ready;
+    this.#parts.connection.throwIfClosed();
+    if (this.#parts.companion !== undefined) return this.#parts.companion.ready;
     const errorMessage = `Cannot ${action} a message without the option 'companion'`;
     throw new BabelQueueError("unsupported", errorMessage);
   }
@@ -503,7 +373,7 @@ export class BabelQueue implements AsyncDisposable {
       | (Message extends { schema: { untyped: true } } ? CallableFunction : never),
     options: HandleOptions = {},
   ): this {
-    this.#addHandler(message, handler as Handler<unknown>, options, false);
+    this.#registration.addHandler(message, handler as Handler<unknown>, options, false);
     return this;
   }
 
@@ -544,29 +414,8 @@ export class BabelQueue implements AsyncDisposable {
       | (Message extends { schema: { untyped: true } } ? CallableFunction : never),
     options: HandleBatchOptions = {},
   ): this {
-    this.#addHandler(message, handler as BatchHandler<unknown>, options, true);
+    this.#registration.addHandler(message, handler as BatchHandler<unknown>, options, true);
     return this;
-  }
-
-  /** Registers a handler, and warns if its retry delay gets capped or its queue is not consumed. */
-  #addHandler(...args: Parameters<Router["add"]>): void {
-    if (this.#closePromise) throw closedError("add a handler", "the client is closed");
-    const [handled, , options] = args;
-    const definition = isDefinition(handled) ? handled : undefined;
-    // The router refuses a message that is neither a URN nor a definition.
-    const handledUrn = definition?.urn ?? handled as string;
-    this.#pool.assertCanAdd({ urn: handledUrn, definition, queue: options?.queue });
-    const { urn, retry: { baseMs = 0, maxMs: handlerMaxMs } = {} } = this.#router.add(...args);
-    const { maxMs: clientMaxMs } = this.#options.retry;
-    if (handlerMaxMs === undefined && clientMaxMs > 0 && baseMs > clientMaxMs) {
-      const message = `the handler for '${urn}' has a retry.baseMs of ${baseMs}, but the ` +
-        `client's retry.maxMs caps its delays at ${clientMaxMs} ms. To allow longer delays, ` +
-        "give the handler its own retry.maxMs (0 means no cap)";
-      this.#hub.emit({ level: "warn", type: "warning", code: "delayCut", message });
-    }
-    // If the options or the definition name a queue, a `run` that is already in progress might not
-    // be consuming that queue.
-    if ((options.queue ?? queueOf(handled)) !== undefined) this.#pool.warnOfUnreadQueues();
   }
 
   /**
@@ -596,29 +445,7 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   use(plugin: Plugin | Middleware): this {
-    const { emit } = this.internals;
-    let normalized = toPlugin(plugin);
-    if (typeof plugin === "function") {
-      // `watchMiddlewareForMissingNext` reports a forgotten `next()`, and `warnIfDataReplaced` a value passed to it.
-      // The former inspects the parameters of the user's function, so it must be the inner wrapper.
-      normalized = toPlugin(
-        warnIfDataReplaced(
-          watchMiddlewareForMissingNext(normalized, plugin),
-          plugin.name,
-          emit,
-        ),
-      );
-    }
-    normalized.attach?.({ transport: this.transport.name, emit });
-    // Adding a built-in plugin twice can do harm, as when `gdpr` encrypts a field twice. A repeated
-    // plugin therefore gets an extra plugin in front of it, which detects the harm.
-    const duplicateWatcher = registerPlugin(normalized, this.#addedPlugins, emit);
-    if (duplicateWatcher !== undefined) this.use(duplicateWatcher);
-    addPlugin(this.#handlerRunner, normalized, this.internals);
-    if (normalized.event) {
-      this.#hub.observe((event) => normalized.event!(event), isBuiltInObserver(normalized.event));
-    }
-    this.#publisher.use(watchPublishForMissingNext(normalized));
+    this.#registration.addPlugin(plugin, this.internals);
     return this;
   }
 
@@ -643,15 +470,12 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   async run(options: RunOptions = {}): Promise<void> {
-    const [checkedOptions, workerOptions] = resolveRunOptions(
-      options,
-      this.#options,
-      this.transport,
-    );
+    const { pool, options: defaults } = this.#parts;
+    const [checkedOptions, workerOptions] = resolveRunOptions(options, defaults, this.transport);
     // A signal from `shutdownSignal()` keeps track of the clients that it will stop.
     announceRun(checkedOptions.signal, this);
-    const workers = this.#pool.start(workerOptions);
-    await this.#pool.run(workers, checkedOptions.signal, checkedOptions.forceSignal);
+    const workers = pool.start(workerOptions);
+    await pool.run(workers, checkedOptions.signal, checkedOptions.forceSignal);
   }
 
   /**
@@ -679,14 +503,15 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   async consume(options: ConsumeOptions = {}): Promise<ConsumeResult> {
+    const { pool, options: defaults } = this.#parts;
     const [checkedOptions, workerOptions] = resolveConsumeOptions(
       options,
-      this.#options,
+      defaults,
       this.transport,
     );
     announceRun(checkedOptions.signal, this);
-    const [worker] = this.#pool.start([workerOptions]);
-    await this.#pool.run([worker!], checkedOptions.signal);
+    const [worker] = pool.start([workerOptions]);
+    await pool.run([worker!], checkedOptions.signal);
     return { ...worker!.counts };
   }
 
@@ -712,8 +537,11 @@ export class BabelQueue implements AsyncDisposable {
    * await bq.close();
    * ```
    */
-  peek(queue: string = this.#options.queue, options: PeekOptions = {}): AsyncIterable<Peeked> {
-    return peekQueue(this.#inspection, queue, options);
+  peek(
+    queue: string = this.#parts.options.queue,
+    options: PeekOptions = {},
+  ): AsyncIterable<Peeked> {
+    return peekQueue(this.#parts, queue, options);
   }
 
   /**
@@ -737,8 +565,8 @@ export class BabelQueue implements AsyncDisposable {
    * await bq.close();
    * ```
    */
-  size(queue: string = this.#options.queue, options?: SizeOptions): Promise<QueueSize> {
-    return countQueue(this.#inspection, queue, options);
+  size(queue: string = this.#parts.options.queue, options?: SizeOptions): Promise<QueueSize> {
+    return countQueue(this.#parts, queue, options);
   }
 
   /**
@@ -760,7 +588,7 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   pause(queue?: string): void {
-    this.#pool.gates.set("pause", queue);
+    this.#parts.pool.gates.set("pause", queue);
   }
 
   /**
@@ -782,7 +610,7 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   resume(queue?: string): void {
-    this.#pool.gates.set("resume", queue);
+    this.#parts.pool.gates.set("resume", queue);
   }
 
   /**
@@ -803,7 +631,7 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   async stop(): Promise<void> {
-    await this.#pool.stop();
+    await this.#parts.pool.stop();
   }
 
   /**
@@ -828,8 +656,7 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   close(): Promise<void> {
-    this.#closePromise ??= this.#close();
-    return this.#closePromise;
+    return this.#lifecycle.close();
   }
 
   /** Closes the client at the end of an `await using` block. */
@@ -856,27 +683,7 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   health(): Health {
-    const { state: poolState, queues } = this.#pool.health();
-    const state = this.#isClosed ? "closed" : this.#closePromise ? "stopping" : poolState;
-    // A reason that does not apply is `[]`, which `flat` removes.
-    const shutdownReason = state === "closed" || state === "stopping"
-      ? `the client is ${state}`
-      : [];
-    const reasons = [
-      shutdownReason,
-      this.#connection.downReason ?? [],
-      this.#companion?.link?.stuckReason ?? [],
-      this.#pool.notReadyReasons,
-    ].flat();
-    return {
-      ok: reasons.length === 0,
-      reasons,
-      alive: !this.#isClosed && !this.#pool.failed,
-      state,
-      connected: this.#connection.up,
-      ...(this.#companion && { companion: { error: this.#companion.link?.error ?? null } }),
-      queues,
-    };
+    return this.#lifecycle.health();
   }
 
   /**
@@ -902,41 +709,6 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   events(): AsyncIterableIterator<BabelQueueEvent> {
-    return this.#hub.read();
-  }
-
-  /**
-   * Stops the workers, waits for publishes in progress, and then closes the connection and the
-   * companion concurrently. All steps share one deadline, `endsAtMs`.
-   */
-  async #close(): Promise<void> {
-    const { clock } = this.#options;
-    // Only a `forceSignal` that aborts from now on cuts short the wait for publishes. If an earlier
-    // forced stop is still in progress, the deadlines below already account for it.
-    const forceSignal = this.#pool.forceSignal?.aborted ? undefined : this.#pool.forceSignal;
-    const { endsAtMs, handlersUntilMs } = await this.#pool.close();
-    const pendingPublishes = this.#publisher.finish(handlersUntilMs - clock.elapsed(), forceSignal);
-    if (pendingPublishes) await pendingPublishes;
-    const closeAbort = new AbortController();
-    const remainingMs = Math.max(0, endsAtMs - clock.elapsed());
-    const connectionClosed = this.#connection.close(closeAbort.signal, remainingMs);
-    // A companion link that failed to load has nothing to close.
-    const companionClosed = this.#companion?.ready.then(
-      (link) => link.close(closeAbort.signal),
-      () => {},
-    );
-    const bothClosed = companionClosed
-      ? connectionClosed.finally(() => companionClosed)
-      : connectionClosed;
-    // Resolves to true if both close before the time is up.
-    const closedInTime = await sleep(clock, remainingMs, bothClosed);
-    closeAbort.abort();
-    this.#publisher.close();
-    this.#deadlines.close();
-    this.#isClosed = true;
-    if (!closedInTime) this.#hub.emit({ level: "error", type: "shutdownTimedOut", unfinished: 0 });
-    this.#hub.close();
-    // `sleep` swallows a rejection, so await the promise again to pass its error to the caller.
-    if (closedInTime) await bothClosed;
+    return this.#parts.hub.read();
   }
 }

@@ -1,5 +1,5 @@
 /**
- * Tests the order of steps and the timeout of `close()` (`runtime/babel_queue.ts`,
+ * Tests the order of steps and the timeout of `close()` (`runtime/lifecycle.ts`,
  * `runtime/worker/shutdown.ts`).
  *
  * The last tenth of `shutdownTimeoutMs`, but at most 1 s, is reserved for cleanup. A handler that

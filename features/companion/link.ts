@@ -72,7 +72,7 @@ interface JoinedWorker {
   readonly line: Line;
   /**
    * Resolves when the worker knows whether an operator has paused its queue, or the store has
-   * failed. It resolves with an error if the store has refused its server.
+   * failed. It resolves with an error if the store has refused its settings.
    */
   readonly firstReport: Promise<Error | undefined>;
 }
@@ -234,7 +234,7 @@ export class Link implements CompanionLink {
       runs,
       durations: isFair ? new Durations() : undefined,
       line: this.#lines.join(queue, isFair),
-      firstReport: this.#presence.join(worker, runs).then(() => this.calls.serverRefusal),
+      firstReport: this.#presence.join(worker, runs).then(() => this.calls.refusal),
     });
     this.releaser.start();
   }
@@ -252,8 +252,8 @@ export class Link implements CompanionLink {
     const joined = this.#workers.get(queue);
     // Unlike an outage, a refusal does not end by itself. The worker would ignore pauses, and
     // never release a timer.
-    const serverRefusal = await joined?.firstReport;
-    if (serverRefusal) throw serverRefusal;
+    const refusal = await joined?.firstReport;
+    if (refusal) throw refusal;
     const crashCounts = joined && options.deadLetterQueue !== undefined
       ? new CrashCounts(this.calls, this.host.clock, this.names.of(queue))
       : undefined;

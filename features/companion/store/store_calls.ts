@@ -40,8 +40,8 @@ const STUCK_AFTER_MS = 60_000;
 export class StoreCalls {
   /** True if the last call failed, unless the reason was only that the store is full. */
   isDown = false;
-  /** The store's error, if the last call failed because the store refuses to use its server. */
-  serverRefusal: Error | undefined;
+  /** The store's error, if the last call failed because the store refuses its settings. */
+  refusal: Error | undefined;
   /** The latest ongoing failure of each kind of call, and its time. `atMs` is by `Clock.elapsed`. */
   readonly #failures: Map<CallKind, { readonly error: Error; readonly atMs: number }> = new Map();
   /** When the first call failed after the last success, by `Clock.elapsed`. */
@@ -136,7 +136,7 @@ export class StoreCalls {
 
   #recordSuccess(kind: CallKind): void {
     this.isDown = false;
-    this.serverRefusal = undefined;
+    this.refusal = undefined;
     this.#failingSinceMs = undefined;
     if (usesTimers(kind)) this.#onTimerUse?.();
     // If the failing kind of call works again, the outage is over, so clear every failure.
@@ -151,7 +151,7 @@ export class StoreCalls {
   #recordFailure(kind: CallKind, error: Error): void {
     const isNewOutage = this.#failures.size === 0;
     this.isDown = !isFullError(error);
-    this.serverRefusal = Object(error.cause)["~refusesServer"] ? error.cause as Error : undefined;
+    this.refusal = codeOf(error.cause) === "invalid_option" ? error.cause as Error : undefined;
     this.#failingSinceMs ??= this.#host.clock.elapsed();
     this.#failures.set(kind, { error, atMs: this.#host.clock.elapsed() });
     if (!isNewOutage) return;

@@ -82,7 +82,7 @@ export class Presence {
     }
     const firstReport = this.#requestReport();
     // A refusal fails the worker's start, so find out whether it still holds.
-    if (!this.#calls.isDown || this.#calls.serverRefusal) return firstReport;
+    if (!this.#calls.isDown || this.#calls.refusal) return firstReport;
     this.#applyPauses();
     return Promise.resolve();
   }

@@ -42,13 +42,11 @@ export async function refuseEvictingServer(
   const info = await withTimeout(DIAL_TIMEOUT_MS, clock, signal, readInfo, timeoutError);
   const [fault] = evictionFaults(info, "whole queues, delayed messages and jobs");
   if (fault !== undefined && infoNumber(info, "maxmemory") > 0) {
-    const error = new BabelQueueError(
+    throw new BabelQueueError(
       "invalid_option",
       `Cannot use this Redis server: ${fault.message}; ${fault.cure}, or accept that loss with ` +
         "the option 'allowEviction' (in a URL, allow_eviction=1)",
     );
-    // A worker outlasts any other failure of its companion, but this mark fails its start.
-    throw Object.assign(error, { "~refusesServer": true });
   }
   acceptedOptions.add(options);
 }

@@ -81,6 +81,22 @@ evictionTest(
   },
 );
 
+test(
+  "a worker fails at its start if its companion has a setting that would be ignored",
+  async () => {
+    await configure("noeviction", "0");
+    await new QueueFixture().run(async (fixture) => {
+      // ioredis has no option `ssl`, so the connection would not use TLS.
+    const companion = redisCompanion(broker().url, { clientOptions: { ssl: true } as never });
+      const { bq } = fixture.clientOn(memory(), { companion });
+      bq.handle(URN, () => {});
+
+      await assert.rejects(bq.run(), { code: "invalid_option", message: /'ssl'.*no effect/ });
+    });
+  },
+  { ignore },
+);
+
 evictionTest(
   "allowEviction, allow_eviction and the tools accept an evicting server",
   async (fixture, url) => {

@@ -80,6 +80,8 @@ export function createClientParts(transport: Transport, options: ResolvedOptions
     limits,
     copyFor: (name) => transport.forCompanion?.copyFor?.(name),
   };
+  // A link that is still loading uses the store of the transport itself.
+  const transportName = companion?.link?.leavesProcess ? undefined : transport.name;
   const pool = new WorkerPool({
     ...shared,
     // With a companion, workers subscribe through its link, for features such as fair queues.
@@ -95,7 +97,7 @@ export function createClientParts(transport: Transport, options: ResolvedOptions
     countWaiting: async (name) => (await countQueue(shared, name)).ready,
     supportsFairOption: (name) => obstacleToFairness(transport, name) === undefined,
     runner,
-  }, transport.name);
+  }, transportName);
   const schedules = new Map<string, ScheduleTarget>();
   return { ...shared, options, deadlines, publisher, runner, pool, schedules, emit, sourceOf };
 }

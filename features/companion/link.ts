@@ -87,6 +87,7 @@ export class Link implements CompanionLink {
   readonly waitingPolicyOf: CompanionLink["waitingPolicyOf"];
   readonly asHandlerOf: CompanionLink["asHandlerOf"] = asHandlerOf;
   readonly lateSchedules: CompanionLink["lateSchedules"];
+  readonly leavesProcess: boolean;
   readonly environment: DeploymentChecks;
   readonly scheduler: Scheduler;
   /** Batches the store calls of many schedules. */
@@ -122,6 +123,7 @@ export class Link implements CompanionLink {
     this.names = names;
     this.environment = new DeploymentChecks(store, host, names.scope);
     this.isAtEdge = store.isAtEdge === true;
+    this.leavesProcess = store.name !== "memory";
     const calls = new StoreCalls(store, host, () => {
       // After storing or claiming timers, check for clock skew and for brokers sharing the store.
       // At the edge, store calls count against a quota, so only a client with workers checks.

@@ -104,8 +104,8 @@ export function markRole(role: MarkRole): object {
  * Throws if a message is marked, and no plugin knows its URN.
  *
  * @param transportName The transport that carries the message, or undefined if it is pushed or
- *   stored in a database. Data on `memory()` never leaves the process, so a unit test without
- *   `gdpr` needs no key.
+ *   may be stored in a database, such as an outbox's or a companion's. Otherwise, data on
+ *   `memory()` never leaves the process, so a unit test without `gdpr` needs no key.
  */
 export function assertMarksHavePlugin(
   action: "publish" | "handle",

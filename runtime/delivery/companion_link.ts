@@ -104,6 +104,8 @@ export interface CompanionLink {
   readonly error: Error | undefined;
   /** Set if the store cannot recover by itself, which makes the client not ready. */
   readonly stuckReason: string | undefined;
+  /** True unless the store is in memory. Marked fields then need encryption even on `memory()`. */
+  readonly leavesProcess: boolean;
   /** Returns true while the broker refuses a queue's due timers. */
   isStuck(queue: string): boolean;
   /** Sends the messages whose delay the broker supports, and stores the others as timers. */

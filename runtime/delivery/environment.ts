@@ -23,7 +23,10 @@ import type { Tally } from "./waits.ts";
 /** What a client provides to each of its workers. */
 export interface ClientEnvironment {
   readonly transport: Pick<Transport, "policy" | "subscribe">;
-  /** The name of the client's transport, or undefined if the messages are pushed. */
+  /**
+   * The name of the client's transport. It is undefined if the messages are pushed, or may be
+   * stored in a companion outside the process.
+   */
   readonly transportName?: string | undefined;
   /** Returns true if a queue's messages must keep their position, and so cannot be republished. */
   staysInPlace(queue: string): boolean;

@@ -427,7 +427,8 @@ export class Publisher {
     deadline: PublishDeadline,
     writeToStore?: StoreWrite,
   ): Encoded | Promise<Encoded> {
-    const transportName = writeToStore?.leavesProcess ? undefined : this.#env.transport.name;
+    const leavesProcess = writeToStore?.leavesProcess || this.#env.companion?.link?.leavesProcess;
+    const transportName = leavesProcess ? undefined : this.#env.transport.name;
     const queue = options.queue ?? queueOf(message) ?? this.#env.queue;
     if (typeof message === "string" && this.#payloadChecks.length === 0) {
       return this.#withHandlerMarks(this.#encode(message, data, queue, options), transportName);

@@ -10,9 +10,11 @@
  */
 
 import { BabelQueue, defineMessage, memory, type Plugin, type Transport } from "@bq/core";
+import { memoryCompanion, sqlCompanion } from "@bq/core/companion";
 import { AesGcmCipher, allowUnencrypted, gdpr } from "@bq/core/gdpr";
 import { InMemoryOutboxStore, Outbox, sqliteStore } from "@bq/core/outbox";
 import { mapProvider, schema, type SchemaProvider } from "@bq/core/schema";
+import { sqliteExecutor } from "@bq/core/sql";
 import assert from "node:assert/strict";
 import { DatabaseSync } from "node:sqlite";
 import { z } from "zod";
@@ -246,3 +248,52 @@ test("on memory() without gdpr(), an outbox in memory accepts a marked message",
     await new Outbox(bq, store).publish(null, User, ADA);
     assert.equal(store.pendingCount(), 1);
   }, memory()));
+
+const DELAYED = { delayMs: 60_000, cancelable: true };
+
+/** Runs `work` with a client on `memory()` whose companion is in a SQLite database. */
+async function withSqlCompanion(work: (bq: BabelQueue) => Promise<void>): Promise<void> {
+  const database = new DatabaseSync(":memory:");
+  const bq = new BabelQueue(memory(), { companion: sqlCompanion(sqliteExecutor(database)) });
+  try {
+    await work(bq);
+  } finally {
+    await bq.close();
+    database.close();
+  }
+}
+
+test("on memory() without gdpr(), a client with a SQL companion rejects a marked message", () =>
+  withSqlCompanion(async (bq) => {
+    await assert.rejects(bq.publish(User, ADA, DELAYED), NO_PLUGIN);
+    await assert.rejects(bq.schedule("greet", { everyMs: 60_000 }, User, ADA), NO_PLUGIN);
+    assert.equal((await bq.size()).delayed, 0);
+
+    bq.use(allowUnencrypted([User]));
+    await bq.publish(User, ADA, DELAYED);
+    assert.equal((await bq.size()).delayed, 1);
+  }));
+
+test("on memory() without gdpr(), a client with a SQL companion rejects a marked handler", () =>
+  withSqlCompanion(async (bq) => {
+    bq.handle(User, () => {});
+    await assert.rejects(bq.consume(), NO_PLUGIN);
+  }));
+
+const MEMORY_COMPANIONS = [
+  { what: "memoryCompanion()", companion: memoryCompanion() },
+  { what: "companion: true", companion: true },
+];
+
+for (const { what, companion } of MEMORY_COMPANIONS) {
+  test(`on memory() without gdpr(), a client with ${what} accepts a marked message`, async () => {
+    const bq = new BabelQueue(memory(), { companion });
+    try {
+      bq.handle(User, () => {});
+      await bq.publish(User, ADA);
+      assert.equal((await bq.consume()).handled, 1);
+    } finally {
+      await bq.close();
+    }
+  });
+}

@@ -6,7 +6,7 @@
  */
 
 import type { MessageDefinition, Middleware, Plugin } from "@bq/core";
-import type { Cipher } from "@bq/core/gdpr";
+import { type Cipher, sensitivePaths } from "@bq/core/gdpr";
 import { definitionProvider, type JsonSchema } from "@bq/core/schema";
 
 /** The key under which a built-in plugin describes its part in encryption. It is not exported. */
@@ -25,8 +25,8 @@ export function markRoleOf(plugin: Plugin | Middleware | undefined): MarkRole {
 }
 
 /**
- * Returns a URN's schemas from its definition and from the `schema` plugins, or none if the URN is
- * in `allowUnencrypted`. Run the plugins' checks first, because they read the schemas.
+ * Returns a URN's marked schemas from its definition and from the `schema` plugins, or none if the
+ * URN is in `allowUnencrypted`. Run the plugins' checks first, because they read the schemas.
  */
 export async function schemasWithKnownMarks(
   urn: string,
@@ -36,17 +36,22 @@ export async function schemasWithKnownMarks(
   const roles = plugins.map(markRoleOf);
   if (roles.some(({ allowedUrns }) => allowedUrns?.has(urn))) return [];
   const schemas = roles.map(({ markedSchemas }) => markedSchemas?.get(urn));
-  if (definition !== undefined) schemas.push(await tryExport(definition));
+  if (definition !== undefined) schemas.push(await markedSchemaOf(definition));
   return schemas.filter((schema) => schema !== undefined);
 }
 
-/** A definition need not have a JSON Schema, for example if it comes from zod 3. */
-async function tryExport(
+/**
+ * Returns a definition's JSON Schema if that has a mark. A definition need not have a JSON Schema,
+ * for example if it comes from zod 3.
+ */
+async function markedSchemaOf(
   definition: MessageDefinition<unknown, unknown>,
 ): Promise<JsonSchema | undefined> {
   if (!exportsByDefinition.has(definition)) {
-    const exportSchema = async (): Promise<JsonSchema | undefined> =>
-      await definitionProvider([definition]).schemaFor(definition.urn);
+    const exportSchema = async (): Promise<JsonSchema | undefined> => {
+      const schema = await definitionProvider([definition]).schemaFor(definition.urn);
+      return schema && sensitivePaths(schema).length > 0 ? schema : undefined;
+    };
     exportsByDefinition.set(definition, exportSchema().catch(() => undefined));
   }
   return await exportsByDefinition.get(definition);

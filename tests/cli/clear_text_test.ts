@@ -145,6 +145,19 @@ for (const { what, config, flags = "--set name=Ada", isRefused } of NEW_FIELDS) 
   });
 }
 
+test("dlq edit accepts a definition that has no marks and a reference to another file", async () => {
+  const store = new MemoryStore();
+  const visit = new Visit({}, memory({ store }));
+  await visit.fail(1, { shop: 1 });
+  const schema = { type: "object", properties: { address: { $ref: "address.json" } } };
+  const definition = defineMessage(URN, standardSchema<object>(schema, { onWarning: () => {} }));
+  const cwd = folderWithConfig({ definitions: [definition], transport: () => memory({ store }) });
+
+  const { stderr } = await runBq("dlq edit orders.dlq --yes --set shop=9".split(" "), { cwd });
+
+  assert.equal((await visit.bodies("orders")).length, 1, stderr);
+});
+
 const WITH_KEY_ID = `7:${TOKEN}`;
 const NEW_ITEMS = [
   {

@@ -138,8 +138,8 @@ export interface RedisOptions {
    * replicas are available, a publish waits until it times out. A value above 0 requires the `WAIT`
    * command, and cannot be combined with `client`.
    *
-   * Without this option, a publish waits up to 250 ms for one replica if the server has a healthy
-   * one, and is then confirmed either way. That protects against a crash of the master, but not
+   * Without this option, a publish waits for one replica if the server has a healthy one, and is
+   * confirmed anyway after a `WAIT` of 250 ms. That protects against a crash of the master, but not
    * against a replica that is cut off or lags. Of the clients that you can pass, only Bun's waits.
    * With 0, only the master confirms, so a crash loses the messages that were not yet replicated.
    *

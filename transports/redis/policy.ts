@@ -23,7 +23,7 @@ export interface RedisPolicyOptions {
  *   With `legacy`, the worker waits out a delay itself.
  * @returns The frozen policy.
  */
-// The values come from the tables in docs/contract/redis.md. Contract: R50, R76, R78.
+// The values come from the rules in docs/contract/redis.md. Contract: R50, R76, R78.
 export function redisPolicy(options: RedisPolicyOptions): SettlementPolicy {
   const isZset = options.layout === "zset";
   return Object.freeze({

@@ -54,7 +54,7 @@ function sqsDeadLetterQueue(queue: string, suffix: string = "-dlq"): string {
  *
  * @returns The frozen policy.
  */
-// Contract: the table in docs/contract/sqs.md, S20–S28.
+// The values come from the rules in docs/contract/sqs.md. Contract: S20–S28.
 export function sqsPolicy(): SettlementPolicy {
   return Object.freeze({
     broker: "sqs",

@@ -36,9 +36,9 @@ interface Batch<Result> {
 const MAX_BATCH_SIZE = 64;
 
 /**
- * Creates a function that batches writes. A batch is sent in the async context of its first write.
- * Nothing is batched on workerd, where that write's request may end before the batch is sent. A
- * batched call belongs to no message's trace.
+ * Creates a function that batches writes. A batch is sent in the async context of its first write,
+ * but outside that message's trace. Nothing is batched on workerd, where that write's request may
+ * end before the batch is sent.
  *
  * @param hasFixedTarget Returns true if the caller's async context cannot change where a call goes.
  * @param send Sends two or more writes with distinct keys, and returns their results in order.

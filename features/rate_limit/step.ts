@@ -11,8 +11,8 @@ import type { RateLimitGrant, RateLimitStore } from "../../runtime/api/rate_limi
 import { integer, refuseOption } from "../../internal/util/option_checks.ts";
 
 /**
- * Maximum size of a limit's name. A name that is longer, or is not plain text, is stored as its
- * SHA-256 digest.
+ * Maximum size of a limit's name. A longer name is stored as its SHA-256 digest, and so is one that
+ * a store may not preserve (see `storedId`).
  */
 export const MAX_NAME_BYTES = 255;
 /**

@@ -60,10 +60,7 @@ export type Refuse = (active: ActiveDelivery, refusal: Refusal) => void;
 interface Counter {
   readonly limit: RateLimitOptions;
   readonly index: number;
-  /**
-   * `<name>/<perMs>`, such as `partner/1000`. A limit with a key appends `/<key>`. Rate limit
-   * stores keep their counters under these names.
-   */
+  /** Such as `partner/1000`. Stores keep their counters under names that begin with it. */
   readonly name: string;
 }
 

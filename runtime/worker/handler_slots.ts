@@ -48,9 +48,9 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /**
  * After its handler, a run may have a _last write_ to make, such as an idempotency record or a
- * job's result. The run may free its slot meanwhile, and its delivery is then `finishing`. A worker
- * allows at most this many finishing deliveries for each of its slots. A successful attempt never
- * returns to the backlog.
+ * job's result. The run may free its slot meanwhile, and its delivery is then `finishing`. If the
+ * write must be repeated, the delivery does not return to the backlog. A worker allows at most this
+ * many finishing deliveries for each of its slots.
  */
 const MAX_FINISHING_PER_SLOT = 2;
 

@@ -329,7 +329,7 @@ export class Reruns {
   /**
    * Takes over a delivery that has failed as a probe, so that the failure uses no attempt. It waits
    * here if a requeue would harm it, as with an ordered Kafka record. Otherwise it is deferred:
-   * RabbitMQ copies it to the end of the queue, and Kafka to the first retry tier.
+   * RabbitMQ copies it to the end of the queue, and Kafka to a retry tier if it has any.
    *
    * The first message of an ordered queue may itself be broken, and would keep the circuit open
    * forever. So it serves as the probe again only when no other message arrives. After `maxProbes`

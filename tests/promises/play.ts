@@ -22,8 +22,8 @@ import { COMPANION, type Trial } from "./trial.ts";
 import { Workers } from "./workers.ts";
 
 /**
- * The latency that the proxy adds in each direction, on every broker except Kafka. Together with
- * quick first messages, it makes the workers prefetch.
+ * The latency that the proxy adds in each direction. Together with quick first messages, it makes
+ * the workers prefetch. Kafka's clients bypass the proxy, except in the trial of a silent drop.
  */
 const ONE_WAY_LATENCY_MS = 1;
 

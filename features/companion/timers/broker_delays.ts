@@ -2,7 +2,7 @@
  * Decides whether the broker can provide a delay accurately enough by itself. If it cannot, `Link`
  * (for a publish) or `Retries` stores the message as a _timer_ in the companion instead.
  *
- * A cancelable publish always uses a timer. For other delays, these brokers use one:
+ * A cancelable publish always uses a timer. For other delays, the main cases are:
  *
  * - Redis `legacy`, and Pulsar with `Exclusive` or `Failover`: for every delayed publish, and for
  *   retries of 100 ms or more.
@@ -11,6 +11,9 @@
  * - RabbitMQ and Kafka: for a publish that no delay queue or tier (retry topic) matches exactly,
  *   and for a retry that would arrive early or too late.
  * - Service Bus: for retries of 100 ms or more.
+ *
+ * A retry never uses a timer on a queue that `staysInPlace`: an SQS FIFO queue, or a Service Bus
+ * subscription or queue with sessions.
  *
  * @module
  */

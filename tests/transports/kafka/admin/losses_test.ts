@@ -133,7 +133,11 @@ test(
 
     await createTopic("unclean", { "unclean.leader.election.enable": "true" });
     await waitForFault(transport, "unclean", /^warning topics: .*can lose confirmed records/m);
-    assertFaults(await uncheckedOf(transport, "unclean"), /offsets\.retention\.minutes/);
+    assertFaults(
+      await uncheckedOf(transport, "unclean"),
+      /whether workers may create the topic 'unclean\.dlq'/,
+      /offsets\.retention\.minutes/,
+    );
 
     const unknownCounts = async (): Promise<unknown> =>
       (await transport.size!("unclean", { gaps: true })).unknown;

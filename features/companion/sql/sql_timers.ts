@@ -29,6 +29,9 @@ import type {
 
 const TIMER_COLUMNS = "version, queue, due_at, data";
 
+/** The version of a row that only holds a lock, and is deleted before its transaction commits. */
+const PLACEHOLDER_VERSION = "~placeholder";
+
 type SortPosition = readonly [dueAtMs: number, id: Uint8Array];
 
 /** Selects the first `max` timers after the position `from` that are due by `untilMs`. */
@@ -78,11 +81,18 @@ export class SqlTimers {
   swap(swaps: readonly TimerSwap[], signal: AbortSignal): Promise<readonly boolean[]> {
     const expectedVersions = swaps.map(({ expected, timers }) => expected ?? timers[0]!);
     const inserts = swaps.flatMap(({ expected, timers }) => expected ? [] : [timers[0]!]);
+    // Locking the other rows only after the inserts would break the key order, and so deadlock with
+    // other writers. So the statement that inserts also locks them, with a placeholder for each.
+    const placeholders = inserts.length === 0
+      ? []
+      : swaps.flatMap(({ expected }) => expected ? [placeholderOf(expected)] : []);
     return this.#calls.write(signal, async (tx) => {
       // A missing row cannot be locked. So a swap that expects no row first inserts its timer,
       // keeping any existing row. The row's version then shows whether this insert won.
-      await this.#rows.write(tx, await this.#toRows(inserts), "keep");
-      const matchingIds = new Set((await this.#lockUnchanged(tx, expectedVersions)).map(textOf));
+      await this.#rows.write(tx, await this.#toRows([...inserts, ...placeholders]), "keep");
+      const rows = await this.#lockVersions(tx, expectedVersions);
+      await this.#rows.delete(tx, matchingIdsOf(rows, placeholders));
+      const matchingIds = new Set(matchingIdsOf(rows, expectedVersions).map(textOf));
       const wasApplied = expectedVersions.map(({ id }) => matchingIds.has(id.toWellFormed()));
       const remainingWrites = swaps.filter((_, index) => wasApplied[index])
         .flatMap(({ expected, timers }) => timers.slice(expected ? 0 : 1));
@@ -320,12 +330,22 @@ export class SqlTimers {
 
   /** Locks the timers' rows, and returns the ids of the rows that still have the given version. */
   async #lockUnchanged(tx: SqlRunner, timers: readonly TimerVersion[]): Promise<Uint8Array[]> {
-    const expected = new Set(timers.map(({ id, version }) => `${version}\n${id.toWellFormed()}`));
-    const rows = await this.#rows.lock(tx, timers.map(({ id }) => bytesOf(id)), "version", "wait");
-    return idsOf(
-      rows.filter(({ id, version }) => expected.has(`${textOf(version)}\n${textOf(id)}`)),
-    );
+    return matchingIdsOf(await this.#lockVersions(tx, timers), timers);
   }
+
+  #lockVersions(tx: SqlRunner, timers: readonly TimerVersion[]): Promise<SqlRow[]> {
+    return this.#rows.lock(tx, timers.map(({ id }) => bytesOf(id)), "version", "wait");
+  }
+}
+
+/** Returns the ids of the rows that have the id and version of one of the timers. */
+function matchingIdsOf(rows: readonly SqlRow[], timers: readonly TimerVersion[]): Uint8Array[] {
+  const expected = new Set(timers.map(({ id, version }) => `${version}\n${id.toWellFormed()}`));
+  return idsOf(rows.filter(({ id, version }) => expected.has(`${textOf(version)}\n${textOf(id)}`)));
+}
+
+function placeholderOf({ id, queue }: TimerVersion): StoredTimer {
+  return { id, queue, version: PLACEHOLDER_VERSION, dueAtMs: 0, data: Uint8Array.of(0) };
 }
 
 function sortOrder({ backwards }: Range): string {

@@ -13,6 +13,7 @@ import type { SqlExecutor } from "@bq/core/sql";
 import { fakeClock } from "@bq/core/testing";
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
+import { textOf } from "../../../features/companion/sql/sql_rows.ts";
 import { SqlCompanionStore } from "../../../features/companion/sql/sql_store.ts";
 import { type OpenDatabase, tableName } from "../../fixtures/databases.ts";
 import { test, type TestOptions } from "../../fixtures/harness.ts";
@@ -199,6 +200,40 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
     }
     // The remaining worker row and minute count belong to "live".
     assert.deepEqual(rowCounts, { timers: 1, workers: 1, minutes: 1, counters: 0 });
+  },
+
+  async "swap() locks the rows that it inserts and replaces in one statement, in key order"(
+    db,
+    table,
+  ) {
+    await sqlStore(db, table).put([timer("a")], NEVER_ABORTED);
+    const ids = ["a", "b", "c", "d"];
+    const idsByStatement: string[][] = [];
+    const transaction: SqlExecutor["transaction"] = (work, options) =>
+      db.transaction((tx) =>
+        work({
+          ...tx,
+          execute(sql, values = []) {
+            const texts = values.map((value) => value instanceof Uint8Array ? textOf(value) : "");
+            idsByStatement.push([...new Set(texts)].filter((text) => ids.includes(text)));
+            return tx.execute(sql, values);
+          },
+        }), options);
+    const store = sqlStore({ ...db, transaction }, table, false);
+    const wasApplied = await store.swap([
+      { expected: null, timers: [timer("d")] },
+      // This timer is no longer there.
+      { expected: timer("c"), timers: [timer("c", { version: "new" })] },
+      { expected: null, timers: [timer("b")] },
+      { expected: timer("a"), timers: [timer("a", { version: "new" })] },
+    ], NEVER_ABORTED);
+
+    assert.deepEqual(idsByStatement[0], ids);
+    assert.deepEqual(wasApplied, [true, false, true, true]);
+    assert.deepEqual(
+      (await store.find(ids, NEVER_ABORTED)).map((found) => found?.version),
+      ["new", timer("b").version, undefined, timer("d").version],
+    );
   },
 
   async "put() stores nothing if its signal aborts before the commit"(db, table) {

@@ -36,6 +36,9 @@ import {
 /** Maximum number of ids that the store's `find` accepts. */
 const MAX_IDS_PER_FIND = 500;
 
+/** After this many tries, a publish gives way to a concurrent one, whichever is newer. */
+const MAX_CONTESTED_TRIES = 3;
+
 export interface VersionWrite {
   readonly timer: StoredTimer;
   /** The running version, if a handler is republishing its own message. */
@@ -77,7 +80,7 @@ interface Round {
   /** The holders before the write. Empty if they could not be read. */
   readonly holdersById: ReadonlyMap<string, Holders>;
   readonly stored: readonly StoredTimer[];
-  /** Timers that lost to a concurrent, newer version, and so count as stored and then replaced. */
+  /** Timers that lost to a concurrent publish, and so count as stored and then replaced. */
   readonly superseded: readonly StoredTimer[];
   /** For each refused timer, the other URN that is waiting under its id. */
   readonly waitingUrnsById: ReadonlyMap<string, string>;
@@ -119,11 +122,11 @@ async function putWithOneUrnPerId(
   const writesById = Map.groupBy(writes, ({ timer }) => timer.id);
   // The last write to an id wins.
   let unsent = [...writesById.values()].map((sameId) => sameId.at(-1)!.timer);
-  for (let isFirstRound = true; unsent.length > 0; isFirstRound = false) {
+  for (let tries = 0; unsent.length > 0; tries++) {
     call.signal.throwIfAborted();
-    const { holdersById, stored, superseded, waitingUrnsById } = isFirstRound && call.answersInOrder
+    const { holdersById, stored, superseded, waitingUrnsById } = tries === 0 && call.answersInOrder
       ? await swapWhileReading(unsent, call)
-      : await swapAfterReading(unsent, isFirstRound, call);
+      : await swapAfterReading(unsent, tries, call);
     const doneIds = new Set([...stored, ...superseded].map(({ id }) => id));
     for (const id of doneIds) for (const write of writesById.get(id)!) call.onStored(write);
     for (const [id, urn] of waitingUrnsById) {
@@ -157,11 +160,11 @@ async function swapWhileReading(timers: readonly StoredTimer[], call: VersionCal
 /** Reads the holders, and replaces those that have the timer's URN, unless they change meanwhile. */
 async function swapAfterReading(
   timers: readonly StoredTimer[],
-  isFirstRound: boolean,
+  earlierTries: number,
   call: VersionCall,
 ): Promise<Round> {
   const holdersById = await readHoldersById(timers, call).catch((error) =>
-    isFirstRound ? undefined : Promise.reject(error)
+    earlierTries === 0 ? undefined : Promise.reject(error)
   );
   const waitingUrnsById = new Map<string, string>();
   if (holdersById === undefined) {
@@ -176,8 +179,7 @@ async function swapAfterReading(
     const otherUrn = holders.map((holder) => holder && urnOf(holder))
       .find((urn) => urn !== undefined && urn !== urnOf(timer));
     if (otherUrn !== undefined) waitingUrnsById.set(timer.id, otherUrn);
-    // Giving way to a newer version keeps many publishers of one id from retrying for long.
-    else if (!isFirstRound && isNewerPublish(holders[0], timer)) superseded.push(timer);
+    else if (givesWay(timer, holders[0], earlierTries)) superseded.push(timer);
     else swaps.push({ expected: holders[0] ?? null, timers: [timer] });
   }
   return { holdersById, stored: await applySwaps(swaps, call), superseded, waitingUrnsById };
@@ -194,10 +196,19 @@ async function applySwaps(
     .filter((timer, index) => wasApplied[index] || !isCancelable(timer));
 }
 
-/** Returns true if a publisher, and not a handler, wrote `holder`, and its rank is no lower. */
-function isNewerPublish(holder: Holder | undefined, { data }: StoredTimer): boolean {
+/**
+ * Returns true if a write that has lost a race should leave another publisher's `holder` in place.
+ * The two publishes overlap, so either may count as the later one. Normally the higher rank wins.
+ * But a distant publisher whose clock is ahead would then retry until its call times out.
+ */
+function givesWay(
+  { data }: StoredTimer,
+  holder: Holder | undefined,
+  earlierTries: number,
+): boolean {
   const waitingVersion = holder?.held?.messageVersion;
-  return waitingVersion !== undefined && !isFromHandler(holder) &&
+  if (earlierTries === 0 || waitingVersion === undefined || isFromHandler(holder)) return false;
+  return earlierTries >= MAX_CONTESTED_TRIES ||
     rankOf(waitingVersion) >= rankOf(decodeTimer(data).messageVersion!);
 }
 

@@ -438,6 +438,27 @@ for (const [slowVersion, fastVersion] of [[1, 2], [2, 1]] as const) {
     }));
 }
 
+test("a publish that loses every race gives way, even to publishers whose clocks are behind", () =>
+  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+    const { bq } = client();
+    const { bq: rival } = client({ clock: { ...clock, now: () => clock.now() - 10 * SECOND } });
+    const swap = store.swap.bind(store);
+    let races = 0;
+    store.swap = async (swaps, signal) => {
+      const text = new TextDecoder().decode(swaps[0]!.timers[0]!.data);
+      if (text.includes('"version":0') && races < 10) {
+        await publishVersion(rival, ++races, PERIOD_MS);
+      }
+      return swap(swaps, signal);
+    };
+    await publishVersion(bq, 0, PERIOD_MS);
+
+    assert.equal(races, 3);
+    const timers = await Array.fromAsync(bq.peek());
+    const waiting = timers.map(({ body }) => JSON.parse(new TextDecoder().decode(body)).data);
+    assert.deepEqual(waiting, [{ version: 3 }]);
+  }));
+
 test("a stored publish succeeds, even if the store then fails for another one of its batch", () =>
   withFixture(BROKERS.redis, async ({ client, store }) => {
     const { bq } = client();

@@ -242,7 +242,8 @@ export class Reporter {
     const { queue } = active.delivery;
     const text =
       `a message from '${queue}' is being retried, so later messages with the same key may run ` +
-      "before it; only SQS FIFO queues and Service Bus sessions preserve order across retries";
+      "before it. To keep the order, use an SQS FIFO queue, a Service Bus session, or Kafka " +
+      "without retry tiers or a companion";
     this.#warnOnce("promiseLimited", text, active, { exception: "retryOrder" });
   }
 

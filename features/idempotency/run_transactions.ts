@@ -39,6 +39,8 @@ export interface TransactionEnd {
 const resultsByRun: WeakMap<object, Map<TransactionCall, Promise<unknown>>> = new WeakMap();
 /** For each run, the calls that have committed or been skipped. */
 const endsByRun: WeakMap<object, Map<TransactionCall, TransactionEnd>> = new WeakMap();
+/** The calls whose comparison with the earlier calls of their run has begun. */
+const comparedCalls: WeakSet<TransactionCall> = new WeakSet();
 
 /**
  * Runs a transaction, unless the run has already begun one under the same mark. A call that repeats
@@ -76,9 +78,9 @@ export async function runOncePerMark(
 }
 
 /**
- * Returns the result of a call that has ended, unless the call shares its mark with another call of
- * the run. A call that is still running is compared once it ends, because until then its
- * transaction may hold its executor's only connection.
+ * Returns the result of a call that has ended, unless two calls of the run share their mark. While
+ * any call is still running, the comparison is left to that one, because its transaction may hold
+ * the only connection of an executor that the comparison needs.
  */
 async function resultOf(
   ctx: MessageContext,
@@ -86,9 +88,28 @@ async function resultOf(
   end: TransactionEnd,
 ): Promise<unknown> {
   if (call.id === undefined) return end.result;
-  const ends = endsByRun.get(ctx["~run"]) ?? new Map<TransactionCall, TransactionEnd>();
-  const earlierEnds = [...ends];
-  endsByRun.set(ctx["~run"], ends.set(call, end));
+  const run = ctx["~run"];
+  const ends = endsByRun.get(run) ?? new Map<TransactionCall, TransactionEnd>();
+  endsByRun.set(run, ends.set(call, end));
+  if ([...resultsByRun.get(run)!.keys()].some((other) => !ends.has(other))) return end.result;
+  const allEnds = [...ends];
+  let result = end.result;
+  for (const [index, [later, laterEnd]] of allEnds.entries()) {
+    if (comparedCalls.has(later)) continue;
+    comparedCalls.add(later);
+    const laterResult = await compareWithEarlier(ctx, later, laterEnd, allEnds.slice(0, index));
+    if (later === call) result = laterResult;
+  }
+  return result;
+}
+
+/** Returns the result of `call`, or of the earlier call that it repeats under the same mark. */
+async function compareWithEarlier(
+  ctx: MessageContext,
+  call: TransactionCall,
+  end: TransactionEnd,
+  earlierEnds: readonly (readonly [TransactionCall, TransactionEnd])[],
+): Promise<unknown> {
   for (const [earlier, earlierEnd] of earlierEnds) {
     const mayShareMark = earlier.id === call.id && (end.wasSkipped || earlierEnd.wasSkipped);
     if (!mayShareMark || !await reachOneTable(call, earlier)) continue;

@@ -168,7 +168,7 @@ export function isSameTable(store: SqlStore, other: SqlStore): boolean {
 /** Returns true if two stores are known to keep their marks in different tables. */
 export function isOtherTable(store: SqlStore, other: SqlStore): boolean {
   return store instanceof TableStore && other instanceof TableStore &&
-    !store.hasTableNameOf(other);
+    store.namesOtherTableThan(other);
 }
 
 class TableStore<Client> implements SqlStore<Client> {
@@ -196,9 +196,15 @@ class TableStore<Client> implements SqlStore<Client> {
       this.#tableName.schema === schema;
   }
 
-  /** Ignores the case, as a database may, and the schema, which a connection may supply. */
-  hasTableNameOf(other: TableStore<unknown>): boolean {
-    return this.#tableName.table.toLowerCase() === other.#tableName.table.toLowerCase();
+  /** Ignores the case, as a database may, and a missing schema, which the connection supplies. */
+  namesOtherTableThan(other: TableStore<unknown>): boolean {
+    const differ = (name: string | undefined, otherName: string | undefined): boolean =>
+      name !== undefined && otherName !== undefined &&
+      name.toLowerCase() !== otherName.toLowerCase();
+    const { table, schema } = other.#tableName;
+    // On SQLite, two connections may attach one file under different names.
+    return differ(this.#tableName.table, table) ||
+      (this.executor.dialect !== "sqlite" && differ(this.#tableName.schema, schema));
   }
 
   async migrate(): Promise<void> {

@@ -19,8 +19,9 @@ import {
   sqlStore,
   withTransaction,
 } from "@bq/core/idempotency";
-import { sqliteExecutor } from "@bq/core/sql";
+import { type SqlExecutor, sqliteExecutor } from "@bq/core/sql";
 import { recorder } from "@bq/core/testing";
+import { isOtherTable } from "../../../features/idempotency/sql_store.ts";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -302,3 +303,54 @@ testSteps(
   },
   { handlerTimeoutMs: 500 },
 );
+
+test("a step inside a transaction does not wait for the connection that the transaction holds", () =>
+  withTwoExecutors(2, async (bq, [first, second]) => {
+    const outer = sqlStore(first.executor, { table: "outer_marks" });
+    await outer.migrate();
+    const steps: string[] = [];
+    const innerStep = withTransaction(second, () => steps.push("inner"));
+    bq.handle(URN, async (data, ctx) => {
+      await withTransaction(first, () => steps.push("first"))(data, ctx);
+      if (ctx.attempt === 1) throw new Error("busy");
+      await withTransaction(outer, () => innerStep(data, ctx))(data, ctx);
+    });
+    await bq.publish(URN, {});
+    assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
+    assert.deepEqual(steps, ["first", "inner"]);
+  }));
+
+test("a nested second transaction on one table is dead-lettered when the outer one ends", () =>
+  withTwoExecutors(1, async (bq, [first, second]) => {
+    const database = new DatabaseSync(":memory:");
+    const outer = sqlStore(sqliteExecutor(database));
+    await outer.migrate();
+    bq.handle(
+      URN,
+      withTransaction(outer, async (data, ctx) => {
+        for (const store of [first, second]) await withTransaction(store, () => {})(data, ctx);
+      }),
+    );
+    await bq.publish(URN, {});
+    await bq.consume({ waitMs: 0 }).finally(() => database.close());
+
+    const [letter] = await Array.fromAsync(bq.peek("default.dlq"));
+    assert.match(new TextDecoder().decode(letter!.body), /Cannot run a second transaction/);
+  }));
+
+test("stores in two named schemas need no comparison, except on SQLite", () => {
+  const database = new DatabaseSync(":memory:");
+  const areKnownToDiffer = (dialect: SqlExecutor["dialect"], schema?: string): boolean => {
+    const executor = { ...sqliteExecutor(database), dialect };
+    const store = sqlStore(executor, schema === undefined ? {} : { schema });
+    return isOtherTable(store, sqlStore(executor, { schema: "acme" }));
+  };
+  try {
+    assert.equal(areKnownToDiffer("postgres", "globex"), true);
+    assert.equal(areKnownToDiffer("postgres", "ACME"), false);
+    assert.equal(areKnownToDiffer("postgres"), false);
+    assert.equal(areKnownToDiffer("sqlite", "globex"), false);
+  } finally {
+    database.close();
+  }
+});

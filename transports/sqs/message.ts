@@ -179,7 +179,6 @@ function compareHeaderNames(a: string, b: string): number {
 function rankOf(name: string): number {
   // Without its marker, a replayed message would repeat its side effects.
   if (name === HEADER_REPLAY_BYPASS) return 0;
-  if (name === "traceparent" || name === "tracestate") return 3;
   return isTraceHeader(name) ? 2 : 1;
 }
 

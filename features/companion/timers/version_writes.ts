@@ -36,8 +36,8 @@ import {
 /** Maximum number of ids that the store's `find` accepts. */
 const MAX_IDS_PER_FIND = 500;
 
-/** After this many tries, a publish gives way to a concurrent one, whichever is newer. */
-const MAX_CONTESTED_TRIES = 3;
+/** After losing to this many publishes, a publish gives way to the last, whichever is newer. */
+const MAX_LOST_RACES = 3;
 
 export interface VersionWrite {
   readonly timer: StoredTimer;
@@ -66,6 +66,9 @@ export interface VersionCall {
 type Holder = Omit<StoredTimer, "dueAtMs"> & { readonly held: Timer | undefined };
 
 type Holders = readonly [main: Holder | undefined, spare: Holder | undefined];
+
+/** The message versions that a write's earlier tries read under its id. Undefined means none. */
+type SeenVersions = Set<string | undefined>;
 
 /** What to do for one write, given its holders. */
 interface WritePlan {
@@ -122,11 +125,13 @@ async function putWithOneUrnPerId(
   const writesById = Map.groupBy(writes, ({ timer }) => timer.id);
   // The last write to an id wins.
   let unsent = [...writesById.values()].map((sameId) => sameId.at(-1)!.timer);
+  const seenById = new Map(unsent.map(({ id }): [string, SeenVersions] => [id, new Set()]));
   for (let tries = 0; unsent.length > 0; tries++) {
     call.signal.throwIfAborted();
     const { holdersById, stored, superseded, waitingUrnsById } = tries === 0 && call.answersInOrder
       ? await swapWhileReading(unsent, call)
-      : await swapAfterReading(unsent, tries, call);
+      : await swapAfterReading(unsent, tries, seenById, call);
+    for (const [id, [main]] of holdersById) seenById.get(id)!.add(main?.held?.messageVersion);
     const doneIds = new Set([...stored, ...superseded].map(({ id }) => id));
     for (const id of doneIds) for (const write of writesById.get(id)!) call.onStored(write);
     for (const [id, urn] of waitingUrnsById) {
@@ -161,6 +166,7 @@ async function swapWhileReading(timers: readonly StoredTimer[], call: VersionCal
 async function swapAfterReading(
   timers: readonly StoredTimer[],
   earlierTries: number,
+  seenById: ReadonlyMap<string, SeenVersions>,
   call: VersionCall,
 ): Promise<Round> {
   const holdersById = await readHoldersById(timers, call).catch((error) =>
@@ -179,7 +185,7 @@ async function swapAfterReading(
     const otherUrn = holders.map((holder) => holder && urnOf(holder))
       .find((urn) => urn !== undefined && urn !== urnOf(timer));
     if (otherUrn !== undefined) waitingUrnsById.set(timer.id, otherUrn);
-    else if (givesWay(timer, holders[0], earlierTries)) superseded.push(timer);
+    else if (givesWay(timer, holders[0], seenById.get(timer.id)!)) superseded.push(timer);
     else swaps.push({ expected: holders[0] ?? null, timers: [timer] });
   }
   return { holdersById, stored: await applySwaps(swaps, call), superseded, waitingUrnsById };
@@ -200,15 +206,18 @@ async function applySwaps(
  * Returns true if a write that has lost a race should leave another publisher's `holder` in place.
  * The two publishes overlap, so either may count as the later one. Normally the higher rank wins.
  * But a distant publisher whose clock is ahead would then retry until its call times out.
+ *
+ * A failed swap alone does not prove a race, so a version that was read before is always replaced.
  */
 function givesWay(
   { data }: StoredTimer,
   holder: Holder | undefined,
-  earlierTries: number,
+  seen: SeenVersions,
 ): boolean {
   const waitingVersion = holder?.held?.messageVersion;
-  if (earlierTries === 0 || waitingVersion === undefined || isFromHandler(holder)) return false;
-  return earlierTries >= MAX_CONTESTED_TRIES ||
+  if (waitingVersion === undefined || isFromHandler(holder)) return false;
+  if (seen.size === 0 || seen.has(waitingVersion)) return false;
+  return seen.size >= MAX_LOST_RACES ||
     rankOf(waitingVersion) >= rankOf(decodeTimer(data).messageVersion!);
 }
 

@@ -459,6 +459,24 @@ test("a publish that loses every race gives way, even to publishers whose clocks
     assert.deepEqual(waiting, [{ version: 3 }]);
   }));
 
+for (const [skewMs, failedSwaps] of [[-10 * SECOND, 1], [SECOND, 5]] as const) {
+  test(`a publish does not give way to an earlier one (refused swaps: ${failedSwaps})`, () =>
+    withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+      await publishVersion(client().bq, 1, PERIOD_MS);
+      const { bq } = client({ clock: { ...clock, now: () => clock.now() + skewMs } });
+      const swap = store.swap.bind(store);
+      let swapCount = 0;
+      // A store with optimistic locks also refuses a swap if, for instance, a claim touches the row.
+      store.swap = (swaps, signal) =>
+        ++swapCount <= failedSwaps ? Promise.resolve([false]) : swap(swaps, signal);
+      await publishVersion(bq, 2, PERIOD_MS);
+
+      const timers = await Array.fromAsync(bq.peek());
+      const waiting = timers.map(({ body }) => JSON.parse(new TextDecoder().decode(body)).data);
+      assert.deepEqual(waiting, [{ version: 2 }]);
+    }));
+}
+
 test("a stored publish succeeds, even if the store then fails for another one of its batch", () =>
   withFixture(BROKERS.redis, async ({ client, store }) => {
     const { bq } = client();

@@ -179,7 +179,9 @@ function compareHeaderNames(a: string, b: string): number {
 function rankOf(name: string): number {
   // Without its marker, a replayed message would repeat its side effects.
   if (name === HEADER_REPLAY_BYPASS) return 0;
-  return isTraceHeader(name) ? 2 : 1;
+  if (!isTraceHeader(name)) return 1;
+  // Consumers continue the trace from `traceparent`, so it outranks the other trace headers.
+  return name === "traceparent" ? 2 : 3;
 }
 
 /**

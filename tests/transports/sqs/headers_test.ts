@@ -79,11 +79,11 @@ sqsTest("the headers of other propagators do not count, and displace no header",
   });
 });
 
-sqsTest("the headers of B3 and Datadog do not displace traceparent", async (bq) => {
+sqsTest("the other trace headers do not displace traceparent", async (bq) => {
   const traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
   const kept = { tenant: "7", user: "8", zone: "9", traceparent };
   await bq.publish(URN, {}, {
-    headers: { ...kept, "x-b3-sampled": "1", "x-datadog-trace-id": "1" },
+    headers: { ...kept, baggage: "user=7", "x-b3-sampled": "1", "x-datadog-trace-id": "1" },
   });
   const received: object[] = [];
   bq.handle(URN, (_, { headers }) => void received.push({ ...headers }));

@@ -87,7 +87,7 @@ test(
     await configure("noeviction", "0");
     await new QueueFixture().run(async (fixture) => {
       // ioredis has no option `ssl`, so the connection would not use TLS.
-    const companion = redisCompanion(broker().url, { clientOptions: { ssl: true } as never });
+      const companion = redisCompanion(broker().url, { clientOptions: { ssl: true } as never });
       const { bq } = fixture.clientOn(memory(), { companion });
       bq.handle(URN, () => {});
 

@@ -1,5 +1,5 @@
 /**
- * Tests how a publish copies and validates its arguments (`runtime/publish/publisher.ts`).
+ * Tests how a publish copies and validates its arguments (`runtime/publish/preparer.ts`).
  *
  * A publish may have to wait for the connection, or for an asynchronous schema. It must still send
  * its arguments as they were at the call, and report their errors in a fixed order.

@@ -99,8 +99,8 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
   },
   {
     name: "accepts a delay that the broker does not support",
-    file: "runtime/publish/publisher.ts",
-    symbol: "Publisher.#createOutgoing",
+    file: "runtime/publish/preparer.ts",
+    symbol: "Preparer.#createOutgoing",
     text: `assertCanDelay(queue, delayMs, this.#env.transport)`,
     instead: `void assertCanDelay`,
     killedBy: "tests/runtime/publish/publish_test.ts",

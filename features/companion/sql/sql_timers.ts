@@ -17,14 +17,15 @@ import { queryStoreRows } from "../../../internal/sql/names.ts";
 import type { SqlCalls } from "./sql_calls.ts";
 import { countTimers, KEY_BYTES, readNextDueTimes } from "./sql_heads.ts";
 import { bytesOf, idsOf, type NewRow, type SqlTable, textOf } from "./sql_rows.ts";
-import type {
-  ClaimedTimers,
-  CompanionStore,
-  StoredTimer,
-  TimerClaim,
-  TimerCount,
-  TimerSwap,
-  TimerVersion,
+import {
+  type ClaimedTimers,
+  type CompanionStore,
+  hasBodyStart,
+  type StoredTimer,
+  type TimerClaim,
+  type TimerCount,
+  type TimerSwap,
+  type TimerVersion,
 } from "../store/store.ts";
 
 const TIMER_COLUMNS = "version, queue, due_at, data";
@@ -78,7 +79,11 @@ export class SqlTimers {
     await this.#calls.write(signal, (tx) => this.#rows.write(tx, rows));
   }
 
-  swap(swaps: readonly TimerSwap[], signal: AbortSignal): Promise<readonly boolean[]> {
+  swap(requested: readonly TimerSwap[], signal: AbortSignal): Promise<readonly boolean[]> {
+    // A swap that replaces alike timers also accepts a free id, so it begins as an insert.
+    const swaps = requested.map((swap) =>
+      swap["~replacesAlike"] ? { ...swap, expected: null } : swap
+    );
     const expectedVersions = swaps.map(({ expected, timers }) => expected ?? timers[0]!);
     const inserts = swaps.flatMap(({ expected, timers }) => expected ? [] : [timers[0]!]);
     // Locking the other rows only after the inserts would break the key order, and so deadlock with
@@ -93,12 +98,27 @@ export class SqlTimers {
       const rows = await this.#lockVersions(tx, expectedVersions);
       await this.#rows.delete(tx, matchingIdsOf(rows, placeholders));
       const matchingIds = new Set(matchingIdsOf(rows, expectedVersions).map(textOf));
-      const wasApplied = expectedVersions.map(({ id }) => matchingIds.has(id.toWellFormed()));
-      const remainingWrites = swaps.filter((_, index) => wasApplied[index])
-        .flatMap(({ expected, timers }) => timers.slice(expected ? 0 : 1));
+      const isMatch = expectedVersions.map(({ id }) => matchingIds.has(id.toWellFormed()));
+      const replacing = await this.#selectAlike(tx, swaps.filter((_, index) => !isMatch[index]));
+      const remainingWrites = swaps.flatMap((swap, index) => {
+        if (isMatch[index]) return swap.timers.slice(swap.expected ? 0 : 1);
+        return replacing.has(swap) ? swap.timers : [];
+      });
       await this.#rows.write(tx, await this.#toRows(remainingWrites));
-      return wasApplied;
+      return swaps.map((swap, index) => isMatch[index]! || replacing.has(swap));
     });
+  }
+
+  /** Returns those of the swaps with `~replacesAlike` whose locked row has the required body. */
+  async #selectAlike(tx: SqlRunner, swaps: readonly TimerSwap[]): Promise<Set<TimerSwap>> {
+    const candidates = swaps.filter((swap) => swap["~replacesAlike"]);
+    const ids = candidates.map(({ timers }) => bytesOf(timers[0]!.id));
+    const rows = await this.#rows.lock(tx, ids, "data", "wait");
+    const dataById = new Map(rows.map((row) => [textOf(row["id"]), row["data"] as Uint8Array]));
+    return new Set(candidates.filter(({ timers, "~replacesAlike": alike }) => {
+      const data = dataById.get(timers[0]!.id.toWellFormed());
+      return data !== undefined && hasBodyStart(data, alike!.bodyStart);
+    }));
   }
 
   async find(

@@ -8,6 +8,7 @@ import {
   type ClaimedTimers,
   type CompanionStore,
   type CounterChange,
+  hasBodyStart,
   KEPT_MS,
   type MinuteCount,
   type StoredPause,
@@ -45,13 +46,15 @@ export class MemoryCompanionStore implements CompanionStore {
   }
 
   swap(swaps: readonly TimerSwap[]): Promise<readonly boolean[]> {
-    return Promise.resolve(swaps.map(({ expected, timers }) => {
-      const isUnchanged =
-        this.#timersById.get((expected ?? timers[0]!).id)?.version === expected?.version;
-      for (const timer of isUnchanged ? timers : []) {
+    return Promise.resolve(swaps.map(({ expected, timers, "~replacesAlike": alike }) => {
+      const holder = this.#timersById.get((expected ?? timers[0]!).id);
+      const applies = alike
+        ? holder === undefined || hasBodyStart(holder.data, alike.bodyStart)
+        : holder?.version === expected?.version;
+      for (const timer of applies ? timers : []) {
         this.#set({ ...timer, data: new Uint8Array(timer.data) });
       }
-      return isUnchanged;
+      return applies;
     }));
   }
 

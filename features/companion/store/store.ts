@@ -43,13 +43,20 @@ export interface TimerSwap {
   /** The timers to store, as with `put`. If the list is empty, the swap only checks `expected`. */
   readonly timers: readonly StoredTimer[];
   /**
-   * Replaces the condition `expected: null`. The id of `timers[0]` and `otherId` must each be free,
-   * or hold a timer whose data has `bodyStart` right after its first line feed. Only a store with
-   * `~answersInOrder` gets this. If it ignores it, replacing a timer takes two more round trips.
+   * Replaces the condition `expected`: the id of `timers[0]` must be free, or hold a timer that
+   * passes {@linkcode hasBodyStart}. A store with `~answersInOrder` checks `otherId` in the same
+   * way. For other stores, the caller has just read that id. A custom store may ignore all this.
    *
    * @internal
    */
   readonly "~replacesAlike"?: { readonly bodyStart: string; readonly otherId: string };
+}
+
+/** Returns true if a timer's data has `bodyStart` right after its first line feed. */
+export function hasBodyStart(data: Uint8Array, bodyStart: string): boolean {
+  const bodyIndex = data.indexOf(0x0a) + 1;
+  return bodyIndex > 0 &&
+    new TextEncoder().encode(bodyStart).every((byte, index) => data[bodyIndex + index] === byte);
 }
 
 /** A request to lease due timers. */

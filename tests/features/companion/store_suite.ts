@@ -590,6 +590,31 @@ const CASES: Readonly<Record<string, Case>> = {
     assert.deepEqual(await claimIds(store), ["a"]);
   },
 
+  async "swap() with ~replacesAlike takes a free id or an alike body, whatever its version"(store) {
+    const dataOf = (text: string): Uint8Array => new TextEncoder().encode(text);
+    await store.put([
+      timer("alike", { data: dataOf("head\nü1 and more") }),
+      timer("unlike", { data: dataOf("ü1\nü2") }),
+      timer("short", { data: dataOf("head\nü") }),
+      timer("plain"),
+    ], NEVER_ABORTED);
+    const ids = ["alike", "unlike", "short", "free"];
+    const wasApplied = await store.swap([
+      ...ids.map((id) => ({
+        expected: timer(id, { version: "gone" }),
+        timers: [timer(id, { version: "new" })],
+        "~replacesAlike": { bodyStart: "ü1", otherId: "unused" },
+      })),
+      { expected: timer("plain"), timers: [timer("plain", { version: "new" })] },
+    ], NEVER_ABORTED);
+
+    assert.deepEqual(wasApplied, [true, false, false, true, true]);
+    assert.deepEqual(
+      (await store.find([...ids, "plain"], NEVER_ABORTED)).map((found) => found?.version),
+      ["new", "v1", "v1", "new", "new"],
+    );
+  },
+
   async "concurrent cancelable publishes under one id succeed for only one URN, which then waits"(
     _,
     newStore,

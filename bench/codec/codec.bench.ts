@@ -139,7 +139,7 @@ for (const kind of KINDS_TO_ENCODE) {
 }
 for (const kind of KINDS_TO_ENCODE) {
   const { data } = createBodySource(kind);
-  // Pass the same options as runtime/publish/publisher.ts. `memo` caches the envelope text that
+  // Pass the same options as runtime/publish/preparer.ts. `memo` caches the envelope text that
   // repeats between messages, and `notPortable` is a warning callback.
   const memo = new EncodeMemo();
   const notPortable = (): void => {};

@@ -44,8 +44,8 @@ export interface TimerSwap {
   readonly timers: readonly StoredTimer[];
   /**
    * Replaces the condition `expected`: the id of `timers[0]` must be free, or hold a timer that
-   * passes {@linkcode hasBodyStart}. A store with `~answersInOrder` checks `otherId` in the same
-   * way. For other stores, the caller has just read that id. A custom store may ignore all this.
+   * passes {@linkcode hasBodyStart}. A store with `~answersInOrder` must check `otherId` in the
+   * same way. Others need not, as the caller has just read it. A custom store may ignore all this.
    *
    * @internal
    */

@@ -41,11 +41,11 @@ import {
 /** Maximum number of ids that the store's `find` accepts. */
 const MAX_IDS_PER_FIND = 500;
 
-/**
- * After this many refused swaps, a publish checks the URN and then writes unconditionally. A custom
- * store compares only versions, so a distant publisher could otherwise lose every race.
- */
-const MAX_SWAP_TRIES = 3;
+/** After losing to this many publishes, a publish gives way to the last, whichever is newer. */
+const MAX_LOST_RACES = 3;
+
+/** After this many refused swaps, a publish fails, so that it cannot keep the store busy. */
+const MAX_SWAP_TRIES = 10;
 
 export interface VersionWrite {
   readonly timer: StoredTimer;
@@ -75,6 +75,9 @@ type Holder = Omit<StoredTimer, "dueAtMs"> & { readonly held: Timer | undefined 
 
 type Holders = readonly [main: Holder | undefined, spare: Holder | undefined];
 
+/** The message versions that a write's earlier tries read under its id. Undefined means none. */
+type SeenVersions = Set<string | undefined>;
+
 /** What to do for one write, given its holders. */
 interface WritePlan {
   /** The timers to write, and the holder to expect. If absent, nothing is written. */
@@ -88,6 +91,8 @@ interface Round {
   /** The holders before the write. Empty if they could not be read. */
   readonly holdersById: ReadonlyMap<string, Holders>;
   readonly stored: readonly StoredTimer[];
+  /** Timers that lost to a concurrent publish, and so count as stored and then replaced. */
+  readonly superseded: readonly StoredTimer[];
   /** For each refused timer, the other URN that is waiting under its id. */
   readonly waitingUrnsById: ReadonlyMap<string, string>;
 }
@@ -128,18 +133,23 @@ async function putWithOneUrnPerId(
   const writesById = Map.groupBy(writes, ({ timer }) => timer.id);
   // The last write to an id wins.
   let unsent = [...writesById.values()].map((sameId) => sameId.at(-1)!.timer);
+  const seenById = new Map(unsent.map(({ id }): [string, SeenVersions] => [id, new Set()]));
   for (let tries = 0; unsent.length > 0; tries++) {
     call.signal.throwIfAborted();
-    const { holdersById, stored, waitingUrnsById } = tries === 0 && call.answersInOrder
+    if (tries === MAX_SWAP_TRIES) {
+      throw new Error(`it refused ${tries} swaps in a row for one cancelable message's id`);
+    }
+    const { holdersById, stored, superseded, waitingUrnsById } = tries === 0 && call.answersInOrder
       ? await swapWhileReading(unsent, call)
-      : await swapAfterReading(unsent, tries, call);
-    const storedIds = new Set(stored.map(({ id }) => id));
-    for (const id of storedIds) for (const write of writesById.get(id)!) call.onStored(write);
+      : await swapAfterReading(unsent, tries, seenById, call);
+    for (const [id, [main]] of holdersById) seenById.get(id)!.add(main?.held?.messageVersion);
+    const doneIds = new Set([...stored, ...superseded].map(({ id }) => id));
+    for (const id of doneIds) for (const write of writesById.get(id)!) call.onStored(write);
     for (const [id, urn] of waitingUrnsById) {
       for (const write of writesById.get(id)!) call.onRefused(write, urn);
     }
     await dropReplacedRetries(stored.filter(isCancelable), holdersById, call);
-    unsent = unsent.filter(({ id }) => !storedIds.has(id) && !waitingUrnsById.has(id));
+    unsent = unsent.filter(({ id }) => !doneIds.has(id) && !waitingUrnsById.has(id));
   }
 }
 
@@ -151,39 +161,40 @@ async function swapWhileReading(timers: readonly StoredTimer[], call: VersionCal
   const holdersRead = readHoldersById(timers, call).catch(() => new Map<string, Holders>());
   const swaps = timers.map((timer) => replacingAlike(timer, []));
   const stored = await applySwaps(swaps, call);
-  return { holdersById: await holdersRead, stored, waitingUrnsById: new Map() };
+  return { holdersById: await holdersRead, stored, superseded: [], waitingUrnsById: new Map() };
 }
 
-/** Reads the holders, and replaces those that have the timer's URN. */
+/** Reads the holders, and replaces those that have the timer's URN, unless they change meanwhile. */
 async function swapAfterReading(
   timers: readonly StoredTimer[],
   earlierTries: number,
+  seenById: ReadonlyMap<string, SeenVersions>,
   call: VersionCall,
 ): Promise<Round> {
-  const holdersRead = await readHoldersById(timers, call).catch((error) =>
+  const holdersById = await readHoldersById(timers, call).catch((error) =>
     earlierTries === 0 ? undefined : Promise.reject(error)
   );
-  const holdersById = holdersRead ?? new Map<string, Holders>();
   const waitingUrnsById = new Map<string, string>();
+  if (holdersById === undefined) {
+    // A publisher may have no read access, and then cannot check the URN.
+    await call.store.put(timers, call.signal, call.evenIfFull);
+    return { holdersById: new Map(), stored: timers, superseded: [], waitingUrnsById };
+  }
+  const superseded: StoredTimer[] = [];
+  const swaps: TimerSwap[] = [];
   for (const timer of timers) {
-    const otherUrn = holdersById.get(timer.id)?.map((holder) => holder && urnOf(holder))
+    const holders: readonly (Holder | undefined)[] = holdersById.get(timer.id) ?? [];
+    const otherUrn = holders.map((holder) => holder && urnOf(holder))
       .find((urn) => urn !== undefined && urn !== urnOf(timer));
+    // A publish never gives way to a handler, which may republish faster than a distant publisher
+    // can read and swap. Comparing bodies ends that race, but holds a SQL row's lock for longer.
+    const racesHandler = earlierTries > 0 && isFromHandler(holders[0]);
     if (otherUrn !== undefined) waitingUrnsById.set(timer.id, otherUrn);
+    else if (racesHandler) swaps.push(replacingAlike(timer, holders));
+    else if (givesWay(timer, holders[0], seenById.get(timer.id)!)) superseded.push(timer);
+    else swaps.push({ expected: holders[0] ?? null, timers: [timer] });
   }
-  const accepted = timers.filter(({ id }) => !waitingUrnsById.has(id));
-  // A publisher may have no read access, and then cannot check the URN.
-  if (holdersRead === undefined || earlierTries >= MAX_SWAP_TRIES) {
-    if (accepted.length > 0) await call.store.put(accepted, call.signal, call.evenIfFull);
-    return { holdersById, stored: accepted, waitingUrnsById };
-  }
-  const swaps = accepted.map((timer): TimerSwap => {
-    const holders = holdersById.get(timer.id) ?? [];
-    // Comparing bodies costs a SQL store a statement, so only a write that has lost a race does it.
-    return earlierTries === 0
-      ? { expected: holders[0] ?? null, timers: [timer] }
-      : replacingAlike(timer, holders);
-  });
-  return { holdersById, stored: await applySwaps(swaps, call), waitingUrnsById };
+  return { holdersById, stored: await applySwaps(swaps, call), superseded, waitingUrnsById };
 }
 
 /**
@@ -207,6 +218,24 @@ async function applySwaps(
   // An ordinary timer's id is unique, so only a resent copy of the same write can have taken it.
   return swaps.map(({ timers }) => timers[0]!)
     .filter((timer, index) => wasApplied[index] || !isCancelable(timer));
+}
+
+/**
+ * Returns true if a write that has lost a race should leave another publisher's `holder` in place.
+ * The two publishes overlap, so either may count as the later one. Normally the higher rank wins.
+ * But a distant publisher whose clock is ahead would then retry until its call times out.
+ *
+ * A failed swap alone does not prove a race, so a version that was read before is always replaced.
+ */
+function givesWay(
+  { data }: StoredTimer,
+  holder: Holder | undefined,
+  seen: SeenVersions,
+): boolean {
+  const waitingVersion = holder?.held?.messageVersion;
+  if (waitingVersion === undefined || seen.size === 0 || seen.has(waitingVersion)) return false;
+  return seen.size >= MAX_LOST_RACES ||
+    rankOf(waitingVersion) >= rankOf(decodeTimer(data).messageVersion!);
 }
 
 /** Reads the holders of the cancelable timers among `timers`. */

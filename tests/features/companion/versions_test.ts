@@ -12,7 +12,7 @@
 
 import assert from "node:assert/strict";
 import type { BabelQueue } from "@bq/core";
-import type { StoredTimer, TimerSwap } from "@bq/core/companion";
+import type { StoredTimer } from "@bq/core/companion";
 import { idempotent, InMemoryStore, wrap } from "@bq/core/idempotency";
 import { decodeTimer } from "../../../features/companion/timers/timer.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -21,11 +21,6 @@ import { BROKERS, type Fixture, SECOND, start, URN, warningsOf, withFixture } fr
 const ID = "index-42";
 const publishVersion = (bq: BabelQueue, version: number, delayMs = 0): Promise<string> =>
   bq.publish(URN, { version }, { messageId: ID, delayMs, cancelable: true });
-
-async function readWaitingData(bq: BabelQueue): Promise<unknown[]> {
-  const timers = await Array.fromAsync(bq.peek());
-  return timers.map(({ body }) => JSON.parse(new TextDecoder().decode(body)).data);
-}
 
 /** What another client does after version 1 has started, and which versions are then retried. */
 const UPDATES: Record<string, { act(bq: BabelQueue): Promise<unknown>; expected: number[] }> = {
@@ -423,71 +418,105 @@ test("after cancel(), another URN may use a cancelable id", () =>
     assert.equal((await bq.size()).timers, 1);
   }));
 
-/** Each store's `swap` as the publisher sees it, and how often that publisher loses a race. */
-const CONTESTED_STORES = [
-  { what: "a built-in store", strip: (swap: TimerSwap) => swap, lostRaces: 1 },
-  {
-    what: "a store that compares only versions",
-    strip: ({ expected, timers }: TimerSwap) => ({ expected, timers }),
-    lostRaces: 3,
-  },
-];
-
-for (const { what, strip, lostRaces } of CONTESTED_STORES) {
-  test(`a publish is stored although a rival writes before each of its swaps, in ${what}`, () =>
-    withFixture(BROKERS.redis, async ({ client, store }) => {
-      const { bq } = client();
-      const { bq: rival } = client();
+for (const [slowVersion, fastVersion] of [[1, 2], [2, 1]] as const) {
+  test(`of two concurrent publishes the later one wins, if version ${fastVersion} is stored first`, () =>
+    withFixture(BROKERS.redis, async ({ clock, client, store }) => {
       const swap = store.swap.bind(store);
-      let rivalVersion = 0;
-      let refusals = 0;
       store.swap = async (swaps, signal) => {
         const text = new TextDecoder().decode(swaps[0]!.timers[0]!.data);
-        if (text.includes('"version":0') && rivalVersion < 10) {
-          await publishVersion(rival, ++rivalVersion, PERIOD_MS);
-        }
-        const wasApplied = await swap(swaps.map(strip), signal);
-        if (!wasApplied[0]) refusals++;
-        return wasApplied;
+        await clock.sleep(text.includes(`"version":${slowVersion}`) ? 2 * SECOND : SECOND);
+        return swap(swaps, signal);
       };
-      await publishVersion(bq, 0, PERIOD_MS);
+      const first = publishVersion(client().bq, 1, PERIOD_MS);
+      await clock.advance(1);
+      const second = publishVersion(client().bq, 2, PERIOD_MS);
+      await Promise.all([first, second, clock.advance(5 * SECOND)]);
 
-      assert.equal(refusals, lostRaces);
-      assert.deepEqual(await readWaitingData(bq), [{ version: 0 }]);
+      const timers = await Array.fromAsync(client().bq.peek());
+      const waiting = timers.map(({ body }) => JSON.parse(new TextDecoder().decode(body)).data);
+      assert.deepEqual(waiting, [{ version: 2 }]);
     }));
 }
 
-for (const what of ["free", "taken"]) {
-  test(`a publish under a ${what} id is stored although the store refuses every swap`, () =>
-    withFixture(BROKERS.redis, async ({ client, store }) => {
-      const { bq } = client();
-      if (what === "taken") await publishVersion(bq, 1, PERIOD_MS);
+test("a publish that loses every race gives way, even to publishers whose clocks are behind", () =>
+  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+    const { bq } = client();
+    const { bq: rival } = client({ clock: { ...clock, now: () => clock.now() - 10 * SECOND } });
+    const swap = store.swap.bind(store);
+    let races = 0;
+    store.swap = async (swaps, signal) => {
+      const text = new TextDecoder().decode(swaps[0]!.timers[0]!.data);
+      if (text.includes('"version":0') && races < 10) {
+        await publishVersion(rival, ++races, PERIOD_MS);
+      }
+      return swap(swaps, signal);
+    };
+    await publishVersion(bq, 0, PERIOD_MS);
+
+    assert.equal(races, 3);
+    const timers = await Array.fromAsync(bq.peek());
+    const waiting = timers.map(({ body }) => JSON.parse(new TextDecoder().decode(body)).data);
+    assert.deepEqual(waiting, [{ version: 3 }]);
+  }));
+
+for (const [skewMs, failedSwaps] of [[-10 * SECOND, 1], [SECOND, 5]] as const) {
+  test(`a publish does not give way to an earlier one (refused swaps: ${failedSwaps})`, () =>
+    withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+      await publishVersion(client().bq, 1, PERIOD_MS);
+      const { bq } = client({ clock: { ...clock, now: () => clock.now() + skewMs } });
+      const swap = store.swap.bind(store);
       let swapCount = 0;
-      store.swap = () =>
-        ++swapCount < 10 ? Promise.resolve([false]) : Promise.reject(new Error("too many swaps"));
+      // A store with optimistic locks also refuses a swap if, for instance, a claim touches the row.
+      store.swap = (swaps, signal) =>
+        ++swapCount <= failedSwaps ? Promise.resolve([false]) : swap(swaps, signal);
       await publishVersion(bq, 2, PERIOD_MS);
 
-      assert.equal(swapCount, 3);
-      assert.deepEqual(await readWaitingData(bq), [{ version: 2 }]);
+      const timers = await Array.fromAsync(bq.peek());
+      const waiting = timers.map(({ body }) => JSON.parse(new TextDecoder().decode(body)).data);
+      assert.deepEqual(waiting, [{ version: 2 }]);
     }));
 }
 
-test("a publish whose swaps are all refused still leaves another URN's message in place", () =>
-  withFixture(BROKERS.redis, async ({ client, store }) => {
-    const { bq } = client();
-    const { bq: rival } = client();
+test("a publish replaces a series whose handler republishes before each of its swaps", () =>
+  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+    const { bq: worker } = client();
+    const ran: number[] = [];
+    worker.handle<{ version: number }>(URN, async ({ version }) => {
+      ran.push(version);
+      if (version === 1) await publishVersion(worker, version, SECOND);
+    });
+    await start(worker, clock);
+    await publishVersion(worker, 1, SECOND);
     const swap = store.swap.bind(store);
     let swapCount = 0;
-    store.swap = async () => {
-      if (++swapCount < 3) return [false];
-      store.swap = swap;
-      const options = { messageId: ID, delayMs: PERIOD_MS, cancelable: true };
-      await rival.publish(OTHER_URN, { rival: true }, options);
-      return [false];
+    store.swap = async (swaps, signal) => {
+      if (new TextDecoder().decode(swaps[0]!.timers[0]!.data).includes('"version":2')) {
+        swapCount++;
+        await clock.sleep(1.25 * SECOND);
+      }
+      return swap(swaps, signal);
     };
+    await Promise.all([publishVersion(client().bq, 2, SECOND), clock.advance(20 * SECOND)]);
 
-    await assert.rejects(publishVersion(bq, 1, PERIOD_MS), /is waiting under its id/);
-    assert.deepEqual(await readWaitingData(bq), [{ rival: true }]);
+    assert.equal(swapCount, 2);
+    assert.deepEqual(ran, [1, 1, 2]);
+  }));
+
+test("a publish fails, and leaves the waiting version, if the store refuses every swap", () =>
+  withFixture(BROKERS.redis, async ({ client, store }) => {
+    const { bq } = client();
+    await publishVersion(bq, 1, PERIOD_MS);
+    let swapCount = 0;
+    store.swap = () =>
+      ++swapCount < 100 ? Promise.resolve([false]) : Promise.reject(new Error("no end"));
+
+    await assert.rejects(publishVersion(bq, 2, PERIOD_MS), {
+      code: "publish_failed",
+      message: /refused 10 swaps in a row/,
+    });
+    const timers = await Array.fromAsync(bq.peek());
+    const waiting = timers.map(({ body }) => JSON.parse(new TextDecoder().decode(body)).data);
+    assert.deepEqual(waiting, [{ version: 1 }]);
   }));
 
 test("a stored publish succeeds, even if the store then fails for another one of its batch", () =>

@@ -45,7 +45,7 @@ export interface TimerSwap {
   /**
    * Replaces the condition `expected`: the id of `timers[0]` must be free, or hold a timer that
    * passes {@linkcode hasBodyStart}. A store with `~answersInOrder` must check `otherId` in the
-   * same way. Others need not, as the caller has just read it. A custom store may ignore all this.
+   * same way. For other stores, the caller reads that id first. A custom store may ignore all this.
    *
    * @internal
    */

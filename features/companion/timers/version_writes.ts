@@ -16,6 +16,7 @@
  * write (`putFromHandlers`) must not overwrite a newer version. Either may arrive concurrently. So
  * both read the _holders_ (the timers now stored under the first two ids), decide what to write,
  * and apply that with compare-and-swap. If a holder has changed in the meantime, they start over.
+ * Where that would be slow, a publisher instead lets the store compare the URN (`replacingAlike`).
  *
  * @module
  */
@@ -43,9 +44,6 @@ const MAX_IDS_PER_FIND = 500;
 
 /** After losing to this many publishes, a publish gives way to the last, whichever is newer. */
 const MAX_LOST_RACES = 3;
-
-/** After this many refused swaps, a publish fails, so that it cannot keep the store busy. */
-const MAX_SWAP_TRIES = 10;
 
 export interface VersionWrite {
   readonly timer: StoredTimer;
@@ -136,9 +134,6 @@ async function putWithOneUrnPerId(
   const seenById = new Map(unsent.map(({ id }): [string, SeenVersions] => [id, new Set()]));
   for (let tries = 0; unsent.length > 0; tries++) {
     call.signal.throwIfAborted();
-    if (tries === MAX_SWAP_TRIES) {
-      throw new Error(`it refused ${tries} swaps in a row for one cancelable message's id`);
-    }
     const { holdersById, stored, superseded, waitingUrnsById } = tries === 0 && call.answersInOrder
       ? await swapWhileReading(unsent, call)
       : await swapAfterReading(unsent, tries, seenById, call);
@@ -148,7 +143,7 @@ async function putWithOneUrnPerId(
     for (const [id, urn] of waitingUrnsById) {
       for (const write of writesById.get(id)!) call.onRefused(write, urn);
     }
-    await dropReplacedRetries(stored.filter(isCancelable), holdersById, call);
+    await dropReplacedRetries(stored.filter(isCancelable), holdersById, tries > 0, call);
     unsent = unsent.filter(({ id }) => !doneIds.has(id) && !waitingUrnsById.has(id));
   }
 }
@@ -187,12 +182,14 @@ async function swapAfterReading(
     const otherUrn = holders.map((holder) => holder && urnOf(holder))
       .find((urn) => urn !== undefined && urn !== urnOf(timer));
     // A publish never gives way to a handler, which may republish faster than a distant publisher
-    // can read and swap. Comparing bodies ends that race, but holds a SQL row's lock for longer.
-    const racesHandler = earlierTries > 0 && isFromHandler(holders[0]);
+    // can read and swap. The id is free while that handler runs. Comparing bodies ends the race,
+    // but holds a SQL row's lock for longer, so it is not used against other publishers.
+    const [main] = holders;
+    const mayRaceHandler = earlierTries > 0 && (main === undefined || isFromHandler(main));
     if (otherUrn !== undefined) waitingUrnsById.set(timer.id, otherUrn);
-    else if (racesHandler) swaps.push(replacingAlike(timer, holders));
-    else if (givesWay(timer, holders[0], seenById.get(timer.id)!)) superseded.push(timer);
-    else swaps.push({ expected: holders[0] ?? null, timers: [timer] });
+    else if (mayRaceHandler) swaps.push(replacingAlike(timer, holders));
+    else if (givesWay(timer, main, seenById.get(timer.id)!)) superseded.push(timer);
+    else swaps.push({ expected: main ?? null, timers: [timer] });
   }
   return { holdersById, stored: await applySwaps(swaps, call), superseded, waitingUrnsById };
 }
@@ -252,6 +249,7 @@ async function readHoldersById(
 async function dropReplacedRetries(
   cancelableTimers: readonly StoredTimer[],
   holdersById: ReadonlyMap<string, Holders>,
+  hasLostRace: boolean,
   call: VersionCall,
 ): Promise<void> {
   const { store, nowMs, signal } = call;
@@ -265,7 +263,9 @@ async function dropReplacedRetries(
       firstVersionOf(holder?.held?.messageVersion ?? "") !== version
     );
     replacedRetries.push(...oldHolders.filter(isRetry));
-    const mayHaveRetries = oldHolders.length < holders.length || oldHolders.some(isFromHandler);
+    // After a lost race, the write may also have replaced a timer under an id that it read as free.
+    const mayHaveRetries = oldHolders.length < holders.length || oldHolders.some(isFromHandler) ||
+      (hasLostRace && holders[0] === undefined);
     return mayHaveRetries ? versionCounterChanges(id, version) : [];
   });
   if (counterChanges.length === 0) return;

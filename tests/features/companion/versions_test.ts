@@ -502,21 +502,34 @@ test("a publish replaces a series whose handler republishes before each of its s
     assert.deepEqual(ran, [1, 1, 2]);
   }));
 
-test("a publish fails, and leaves the waiting version, if the store refuses every swap", () =>
-  withFixture(BROKERS.redis, async ({ client, store }) => {
-    const { bq } = client();
-    await publishVersion(bq, 1, PERIOD_MS);
-    let swapCount = 0;
-    store.swap = () =>
-      ++swapCount < 100 ? Promise.resolve([false]) : Promise.reject(new Error("no end"));
-
-    await assert.rejects(publishVersion(bq, 2, PERIOD_MS), {
-      code: "publish_failed",
-      message: /refused 10 swaps in a row/,
+test("a publish that reads its id as free replaces the next run and the retry written meanwhile", () =>
+  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+    const { bq: worker } = client({ retry: { baseMs: 10 * SECOND } });
+    const ran: string[] = [];
+    worker.handle<{ version: number }>(URN, async ({ version }, { attempt }) => {
+      ran.push(`${version}:${attempt}`);
+      if (version === 2) return;
+      await clock.sleep(2 * SECOND);
+      await publishVersion(worker, version, PERIOD_MS);
+      throw new Error("down");
     });
-    const timers = await Array.fromAsync(bq.peek());
-    const waiting = timers.map(({ body }) => JSON.parse(new TextDecoder().decode(body)).data);
-    assert.deepEqual(waiting, [{ version: 1 }]);
+    await start(worker, clock);
+    await publishVersion(worker, 1);
+    await clock.advance(SECOND);
+    const swap = store.swap.bind(store);
+    let swapCount = 0;
+    // The first swap loses a race, and the second arrives after the handler has failed.
+    store.swap = async (swaps, signal) => {
+      if (new TextDecoder().decode(swaps[0]!.timers[0]!.data).includes('"version":2')) {
+        if (++swapCount === 1) return [false];
+        await clock.sleep(2 * SECOND);
+      }
+      return swap(swaps, signal);
+    };
+    await Promise.all([publishVersion(client().bq, 2, 30 * SECOND), clock.advance(2 * PERIOD_MS)]);
+
+    assert.equal(swapCount, 2);
+    assert.deepEqual(ran, ["1:1", "2:1"]);
   }));
 
 test("a stored publish succeeds, even if the store then fails for another one of its batch", () =>

@@ -59,17 +59,30 @@ serverTest(
   },
 );
 
-serverTest(
-  "with the stock appendfsync, a crash of the server loses no confirmed message",
-  [STOCK_SNAPSHOTS, ["appendonly", "yes"], ["appendfsync", "everysec"]],
-  async (server, fixture) => {
-    const { bq } = fixture.clientOn(redis(server.url));
-    for (let n = 0; n < 20; n++) await bq.publish(URN, { n });
-    await server.kill();
-    await server.restart();
-    assert.equal((await eventually(() => bq.size())).ready, 20);
-  },
-);
+const APPEND_POLICIES = [
+  { policy: "always", survivors: "every confirmed message", defersWrites: false },
+  // While a sync is running, Redis confirms commands that are still only in its buffer.
+  { policy: "everysec", survivors: "every message that has left its buffer", defersWrites: true },
+];
+
+for (const { policy, survivors, defersWrites } of APPEND_POLICIES) {
+  serverTest(
+    `with appendfsync ${policy}, a server that crashes keeps ${survivors}`,
+    [STOCK_SNAPSHOTS, ["appendonly", "yes"], ["appendfsync", policy]],
+    async (server, fixture) => {
+      const { bq } = fixture.clientOn(redis(server.url));
+      for (let n = 0; n < 20; n++) await bq.publish(URN, { n });
+      if (defersWrites) {
+        await eventually(async () =>
+          /aof_buffer_length:0\s/.test(await ask(server, "INFO", "persistence"))
+        );
+      }
+      await server.kill();
+      await server.restart();
+      assert.equal((await eventually(() => bq.size())).ready, 20);
+    },
+  );
+}
 
 serverTest(
   "with the stock delay before a replica's first sync, an open client starts to wait for it",

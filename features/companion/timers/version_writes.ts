@@ -30,6 +30,7 @@ import {
   type StoredTimer,
   type TimerSwap,
 } from "../store/store.ts";
+import { CALL_TIMEOUT_MS } from "../store/store_calls.ts";
 import { decodeTimer, type Timer } from "./timer.ts";
 import {
   findOutdatedRetries,
@@ -254,7 +255,7 @@ async function dropReplacedRetries(
 ): Promise<void> {
   const { store, nowMs, signal } = call;
   const replacedRetries: Holder[] = [];
-  const counterChanges = cancelableTimers.flatMap(({ id, data }) => {
+  const counterChanges = cancelableTimers.flatMap(({ id, data, dueAtMs }) => {
     const version = decodeTimer(data).messageVersion!;
     const holders: readonly (Holder | undefined)[] = holdersById.get(id) ?? [];
     // A write that is repeated after a lost connection can find its own version. What it replaced
@@ -264,8 +265,10 @@ async function dropReplacedRetries(
     );
     replacedRetries.push(...oldHolders.filter(isRetry));
     // After a lost race, the write may also have replaced a timer under an id that it read as free.
+    // If the new version is due soon, leave the counter to its release. A change sent from here
+    // could arrive after that, and undo the counter of a newer version or a cancel.
     const mayHaveRetries = oldHolders.length < holders.length || oldHolders.some(isFromHandler) ||
-      (hasLostRace && holders[0] === undefined);
+      (hasLostRace && holders[0] === undefined && dueAtMs > nowMs + CALL_TIMEOUT_MS);
     return mayHaveRetries ? versionCounterChanges(id, version) : [];
   });
   if (counterChanges.length === 0) return;

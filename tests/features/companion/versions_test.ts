@@ -532,6 +532,33 @@ test("a publish that reads its id as free replaces the next run and the retry wr
     assert.deepEqual(ran, ["1:1", "2:1"]);
   }));
 
+test("a slow publish that lost a race does not let its retry run after a newer version", () =>
+  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+    const { bq: worker } = client({ retry: { baseMs: 5 * SECOND }, concurrency: 2 });
+    const ran: string[] = [];
+    worker.handle<{ version: number }>(URN, async ({ version }, { attempt }) => {
+      ran.push(`${version}:${attempt}`);
+      if (version === 2 || attempt > 1) return;
+      await clock.sleep(4 * SECOND);
+      throw new Error("down");
+    });
+    await start(worker, clock);
+    const swap = store.swap.bind(store);
+    const change = store.change.bind(store);
+    let swapCount = 0;
+    store.swap = (swaps, signal) =>
+      ++swapCount === 1 ? Promise.resolve([false]) : swap(swaps, signal);
+    // If the first publish sets the version counter, that arrives after version 2 is released.
+    store.change = (...args) => clock.sleep(3 * SECOND).then(() => change(...args));
+    const first = publishVersion(client().bq, 1, SECOND / 2);
+    await clock.advance(1);
+    store.change = change;
+    await clock.advance(1.25 * SECOND);
+    await Promise.all([first, publishVersion(client().bq, 2), clock.advance(30 * SECOND)]);
+
+    assert.deepEqual(ran, ["1:1", "2:1"]);
+  }));
+
 test("a stored publish succeeds, even if the store then fails for another one of its batch", () =>
   withFixture(BROKERS.redis, async ({ client, store }) => {
     const { bq } = client();

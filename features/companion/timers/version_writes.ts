@@ -133,18 +133,21 @@ async function putWithOneUrnPerId(
   // The last write to an id wins.
   let unsent = [...writesById.values()].map((sameId) => sameId.at(-1)!.timer);
   const seenById = new Map(unsent.map(({ id }): [string, SeenVersions] => [id, new Set()]));
+  // The ids under which any try has read a timer from a handler. A release may free them again.
+  const seriesIds = new Set<string>();
   for (let tries = 0; unsent.length > 0; tries++) {
     call.signal.throwIfAborted();
     const { holdersById, stored, superseded, waitingUrnsById } = tries === 0 && call.answersInOrder
       ? await swapWhileReading(unsent, call)
       : await swapAfterReading(unsent, tries, seenById, call);
     for (const [id, [main]] of holdersById) seenById.get(id)!.add(main?.held?.messageVersion);
+    for (const [id, holders] of holdersById) if (holders.some(isFromHandler)) seriesIds.add(id);
     const doneIds = new Set([...stored, ...superseded].map(({ id }) => id));
     for (const id of doneIds) for (const write of writesById.get(id)!) call.onStored(write);
     for (const [id, urn] of waitingUrnsById) {
       for (const write of writesById.get(id)!) call.onRefused(write, urn);
     }
-    await dropReplacedRetries(stored.filter(isCancelable), holdersById, tries > 0, call);
+    await dropReplacedRetries(stored.filter(isCancelable), holdersById, seriesIds, tries > 0, call);
     unsent = unsent.filter(({ id }) => !doneIds.has(id) && !waitingUrnsById.has(id));
   }
 }
@@ -250,6 +253,7 @@ async function readHoldersById(
 async function dropReplacedRetries(
   cancelableTimers: readonly StoredTimer[],
   holdersById: ReadonlyMap<string, Holders>,
+  seriesIds: ReadonlySet<string>,
   hasLostRace: boolean,
   call: VersionCall,
 ): Promise<void> {
@@ -267,7 +271,7 @@ async function dropReplacedRetries(
     // After a lost race, the write may also have replaced a timer under an id that it read as free.
     // If the new version is due soon, leave the counter to its release. A change sent from here
     // could arrive after that, and undo the counter of a newer version or a cancel.
-    const mayHaveRetries = oldHolders.length < holders.length || oldHolders.some(isFromHandler) ||
+    const mayHaveRetries = oldHolders.length < holders.length || seriesIds.has(id) ||
       (hasLostRace && holders[0] === undefined && dueAtMs > nowMs + CALL_TIMEOUT_MS);
     return mayHaveRetries ? versionCounterChanges(id, version) : [];
   });

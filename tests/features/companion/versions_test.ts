@@ -532,6 +532,33 @@ test("a publish that reads its id as free replaces the next run and the retry wr
     assert.deepEqual(ran, ["1:1", "2:1"]);
   }));
 
+test("a publish that loses its race to a release still drops the series' retry", () =>
+  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+    const { bq: worker } = client({ retry: { baseMs: 4 * SECOND, jitter: "none" } });
+    const ran: string[] = [];
+    worker.handle<{ version: number }>(URN, async ({ version }, { attempt }) => {
+      ran.push(`${version}:${attempt}`);
+      if (ran.length > 2) return;
+      await publishVersion(worker, version, 2 * SECOND);
+      throw new Error("down");
+    });
+    await start(worker, clock);
+    await publishVersion(worker, 1);
+    await clock.advance(3 * SECOND);
+    const swap = store.swap.bind(store);
+    let swapCount = 0;
+    // The first swap arrives at 5 s, after the third run and the first retry have been released. The
+    // second retry, due at 6 s, waits under its own id, so the publish's next read finds nothing.
+    store.swap = async (swaps, signal) => {
+      if (++swapCount === 1) await clock.sleep(2 * SECOND);
+      return swap(swaps, signal);
+    };
+    await Promise.all([publishVersion(client().bq, 2, 5 * SECOND), clock.advance(20 * SECOND)]);
+
+    assert.equal(swapCount, 2);
+    assert.deepEqual(ran.toSorted(), ["1:1", "1:1", "1:1", "1:2", "2:1"]);
+  }));
+
 test("a slow publish that lost a race does not let its retry run after a newer version", () =>
   withFixture(BROKERS.redis, async ({ clock, client, store }) => {
     const { bq: worker } = client({ retry: { baseMs: 5 * SECOND }, concurrency: 2 });

@@ -49,7 +49,9 @@ const PRELUDE = `
 import * as core from "@bq/core";
 import * as processes from "@bq/core/process";
 import * as brokers from "@bq/redis";
-const transport = brokers.redis(url);
+// A killed broker can reserve a message without replying. The default lease of 90 s would hold that
+// message for longer than the test waits for a recovery.
+const transport = brokers.redis(url, { retryAfterMs: 30_000 });
 // The work outlasts the gap between two messages, so that a disturbance finds some in progress.
 async function work(serial) {
   await new Promise((resolve) => setTimeout(resolve, 50));

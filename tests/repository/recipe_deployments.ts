@@ -68,6 +68,20 @@ const bq = new core.BabelQueue(transport, {
 });
 `;
 
+/**
+ * Returns a BullMQ recipe whose workers look for stalled jobs every 5 s. At the default of 30 s, a
+ * job that a restart interrupts can take 90 s to return, which is longer than the test waits.
+ */
+function bullmqRecipe(heading: string): string {
+  return `
+    class WatchfulWorker extends Worker {
+      constructor(name, processor, options) {
+        super(name, processor, { ...options, stalledInterval: 5_000 });
+      }
+    }
+    ${recipe(heading).replaceAll("new Worker(", "new WatchfulWorker(")}`;
+}
+
 const ORDER = "urn:babel:orders:created";
 
 /** Publishes an order at the end of each request, which fails if the client has been closed. */
@@ -141,7 +155,7 @@ export const DEPLOYMENTS: readonly Deployment[] = [
   {
     name: "BullMQ",
     code: `${CLIENT} const send = work; bq.handle("${ORDER}", ({ order_id }) => work(order_id));
-      ${recipe("A BullMQ worker")}`,
+      ${bullmqRecipe("A BullMQ worker")}`,
     hosts: ["node22"],
     queues: ["default"],
     send: (serial, { site, bq }) =>
@@ -153,10 +167,10 @@ export const DEPLOYMENTS: readonly Deployment[] = [
     // A job goes from BullMQ's queue "orders" through our worker to BullMQ's queue "mail".
     // It has only one attempt, so the recipe must repeat a publish that a restart interrupts.
     name: "forwarder",
-    code: `${CLIENT}${recipe("Exchange messages")}
+    code: `${CLIENT}${bullmqRecipe("Exchange messages")}
       import { once } from "node:events";
       const options = { connection, concurrency: 10 };
-      const mail = new Worker("mail", (job) => work(job.data.data.to), options);
+      const mail = new WatchfulWorker("mail", (job) => work(job.data.data.to), options);
       async function run({ signal }) {
         if (!signal.aborted) await once(signal, "abort");
         for (const each of [inbound, outbound, mail]) await each.close();

@@ -87,6 +87,7 @@ export class Broker {
     const work = byId.get(meta.id) ?? works[data.n] ?? this.#addTick(data.durationMs);
     byId.set(work.id = meta.id, work);
     work.hasArrived = true;
+    work.isInLine = false;
     const keyName = typeof key === "string" ? key : work.key;
     const unit = kind.unit === "partition"
       ? `partition ${partitionOf(keyName)}`

@@ -88,3 +88,11 @@ test("a backlog is swept even if messages that wait for a per-key limit fill the
 test("a message may run again if its worker is killed before it withdraws a retry timer that was stored late", async () => {
   await expectGreen(1_000_753, "features");
 });
+
+test("a message may wait in the line while its tenant keeps reaching its cap on every worker", async () => {
+  await expectGreen(2_500_042, "features");
+});
+
+test("a worker that stops while the line is full may requeue its buffer, although SQS counts that", async () => {
+  await expectGreen(2_500_153, "features");
+});

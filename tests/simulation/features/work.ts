@@ -45,6 +45,8 @@ export class Work {
   hasArrived = false;
   /** When it was last moved into the _line_, a fair queue's backlog in the companion store. */
   movedAtMs: number | undefined;
+  /** True from that move until it next reaches the broker. */
+  isInLine = false;
   /** True once two copies of it may exist at the same time. */
   mayHaveDuplicate = false;
   /** True once its cancellation has been requested. */

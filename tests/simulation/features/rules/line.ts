@@ -7,7 +7,7 @@
  * @module
  */
 
-import type { ClaimedTimers, StoredTimer, TimerSwap } from "@bq/core/companion";
+import type { ClaimedTimers, CounterChange, StoredTimer, TimerSwap } from "@bq/core/companion";
 import type { Settlement } from "@bq/core/transport";
 import type { DeliveryRecord } from "../broker.ts";
 import type { Client } from "../client.ts";
@@ -19,6 +19,12 @@ const MAX_REPEATS_PER_KILL = 500;
 
 /** How many workers one message may crash: the ten deliveries that a broker allows, plus two. */
 const MAX_CRASHES = 12;
+
+/** The size at which the line is full. No history reaches its other limit, of 200,000 messages. */
+const MAX_LINE_BYTES = 128 * 2 ** 20;
+
+/** How long a worker tries no move after it has found the line full. */
+const FULL_LINE_BACKOFF_MS = 1_000;
 
 interface LineEntry {
   readonly work: Work;
@@ -46,6 +52,8 @@ export class Line implements Rule {
   readonly #cancelled: Set<Work> = new Set();
   readonly #runCounts: Map<Work, number> = new Map();
   readonly #crashCounts: Map<Work, number> = new Map();
+  /** When each worker last read in the store that the line is full. */
+  readonly #foundFullAtMs: Map<Client, number> = new Map();
   #kills = 0;
   /** How many times a message that had succeeded ran again, counted from the first kill. */
   #repeats = 0;
@@ -62,6 +70,9 @@ export class Line implements Rule {
   ): void {
     const { log, stores } = this.#world;
     const isUncertain = stores.outageOf("companion")?.how === "isUncertain";
+    if (method === "change" && showsFullLine(args[0] as CounterChange[], answer as number[])) {
+      this.#foundFullAtMs.set(client, this.#world.time.nowMs + stores.latencyMs);
+    }
     if (method === "claim") {
       for (const { version } of (answer as ClaimedTimers).timers) {
         const entry = this.#entries.get(version);
@@ -99,6 +110,7 @@ export class Line implements Rule {
         const work = this.#findWork(timer)!;
         this.#entries.set(timer.version, { work, owner: client, isClaimed: false });
         work.movedAtMs = this.#world.time.nowMs;
+        work.isInLine = true;
         if (log.traced) log.step(client.name, `moves ${work}`);
         log.seen.add(
           isUncertain ? "line uncertain" : `line moved on ${this.#world.brokerKind.name}`,
@@ -127,6 +139,12 @@ export class Line implements Rule {
     // impossible: after a redelivery, a companion outage or the shutdown deadline.
     const mayRequeue = item.deliveries > 1 || this.#world.stores.hasFailed("companion");
     if (!this.#world.brokerKind.counts || mayRequeue || client.isPastDeadline) return;
+    // A full line also prevents the move, and a worker that stops cannot keep the message.
+    const backoffUntilMs = (this.#foundFullAtMs.get(client) ?? -Infinity) + FULL_LINE_BACKOFF_MS;
+    if (settlement === undefined && client.stoppedAtMs <= backoffUntilMs) {
+      this.#world.log.seen.add("line full at a stop");
+      return;
+    }
     this.#world.reportViolation("7 a move uses no attempt", `${client.name} gives ${work} back`);
   }
 
@@ -201,4 +219,9 @@ export class Line implements Rule {
     const id = /"meta":\{[^}]*?"id":"([^"]+)"/.exec(text)?.[1];
     return this.#world.byId.get(id ?? "");
   }
+}
+
+/** Returns true if the totals of a call to `change` include the size of a line that is full. */
+function showsFullLine(changes: readonly CounterChange[], totals: readonly number[]): boolean {
+  return changes.some(({ key }, i) => /^line .* bytes$/.test(key) && totals[i]! >= MAX_LINE_BYTES);
 }

@@ -43,14 +43,21 @@ export class Progress implements Rule {
   readonly #dueAtMs: Map<Work, number> = new Map();
   /** For each message that has failed repeatedly, when its default backoff ends. */
   readonly #backoffUntilMs: Map<Work, number> = new Map();
+  /** When each worker last reached `perKey` running handlers, by tenant. */
+  readonly #reachedKeyCapAtMs: Map<Client, Map<Tenant, number>> = new Map();
 
   constructor(world: World) {
     this.#world = world;
   }
 
-  handlerBegins({ work }: DeliveryRecord): void {
+  handlerBegins({ work, client }: DeliveryRecord): void {
+    const { settings: { perKey }, time: { nowMs } } = this.#world;
     this.#unexcusedSinceMs.delete(work);
-    this.#charges.push({ tenant: work.tenant, atMs: this.#world.time.nowMs });
+    this.#charges.push({ tenant: work.tenant, atMs: nowMs });
+    // The handler that begins is not marked as running yet.
+    if (perKey === undefined || countRunning(client, work.tenant) + 1 < perKey.perKey) return;
+    const times = this.#reachedKeyCapAtMs.get(client) ?? new Map<Tenant, number>();
+    this.#reachedKeyCapAtMs.set(client, times.set(work.tenant, nowMs));
   }
 
   delivered({ work, item }: DeliveryRecord): void {
@@ -102,6 +109,10 @@ export class Progress implements Rule {
       if (nowMs < (this.#dueAtMs.get(work) ?? 0)) continue;
       if (nowMs < (this.#backoffUntilMs.get(work) ?? 0)) continue;
       if (!snapshot.mayStart(work) || trackWait(work) <= MAX_WAIT_MS) continue;
+      if (work.isInLine && this.#isKeyBusy(work, snapshot.receiversFor(work))) {
+        this.#world.log.seen.add("line waits behind a busy key");
+        continue;
+      }
       const detail = `${work} ${snapshot.placeOf(work)}; ${snapshot.idleWorkers}`;
       this.#world.reportViolation("4 a message that may start does", detail);
     }
@@ -109,6 +120,18 @@ export class Progress implements Rule {
       if (trackWait(item) <= CLAIM_LEASE_MS + CLAIM_DEFER_MS) continue;
       this.#world.reportViolation("4 a duplicate steps aside", `${item.work} blocks ${item.unit}`);
     }
+  }
+
+  /**
+   * Returns true if each of the workers has reached the key's cap within the last `MAX_WAIT_MS`.
+   * A release from the line takes a moment, so in a fleet every check may find one of the key's
+   * slots free, although none stays free and the message only waits behind its own key's backlog.
+   */
+  #isKeyBusy({ tenant }: Work, workers: readonly Client[]): boolean {
+    const sinceMs = this.#world.time.nowMs - MAX_WAIT_MS;
+    return workers.every((worker) =>
+      (this.#reachedKeyCapAtMs.get(worker)?.get(tenant) ?? -Infinity) >= sinceMs
+    );
   }
 
   /**
@@ -134,6 +157,11 @@ export class Progress implements Rule {
       })
     );
   }
+}
+
+function countRunning({ held }: Client, tenant: Tenant): number {
+  return [...held.values()].filter(({ work, isRunning }) => isRunning && work.tenant === tenant)
+    .length;
 }
 
 function isFinishing({ isJob, hasReturned, isCancelled }: Work): boolean {
@@ -193,6 +221,11 @@ class View {
         this.#receivers.some((worker) => worker.isFair && !this.#isAtKeyCap(worker, { work }));
     }
     return items.every((item) => this.#mayStartItem(item));
+  }
+
+  /** Returns the workers that could receive and start the message now. */
+  receiversFor(work: Work): Client[] {
+    return this.#receivers.filter((worker) => !this.#isAtKeyCap(worker, { work }));
   }
 
   get idleWorkers(): string {
@@ -256,7 +289,7 @@ class View {
 
   #hasReceiverFor(work: Work): boolean {
     const hasReceiver = this.#hasReceiverCache.get(work.tenant) ??
-      this.#receivers.some((worker) => !this.#isAtKeyCap(worker, { work }));
+      this.receiversFor(work).length > 0;
     this.#hasReceiverCache.set(work.tenant, hasReceiver);
     return hasReceiver;
   }
@@ -265,14 +298,11 @@ class View {
    * Returns true if the worker holds `perKey` earlier deliveries of the same tenant, or is running
    * that many. Running deliveries may be later ones that overtook this one at a rate limit.
    */
-  #isAtKeyCap({ held }: Client, subject: Pick<DeliveryRecord, "work">): boolean {
+  #isAtKeyCap(worker: Client, subject: Pick<DeliveryRecord, "work">): boolean {
     let freeKeySlots = this.#world.settings.perKey?.perKey ?? Infinity;
     if (freeKeySlots === Infinity) return false;
-    const running = [...held.values()].filter(({ work, isRunning }) =>
-      isRunning && work.tenant === subject.work.tenant
-    );
-    if (running.length >= freeKeySlots) return true;
-    for (const other of held.values()) {
+    if (countRunning(worker, subject.work.tenant) >= freeKeySlots) return true;
+    for (const other of worker.held.values()) {
       if (other === subject) break;
       if (other.work.tenant === subject.work.tenant && !other.isInIntake) freeKeySlots--;
     }

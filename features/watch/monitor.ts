@@ -117,7 +117,11 @@ export function createMonitor(
 
   async function scrape(): Promise<string> {
     const { ok, connected, companion, queues: workers } = bq.health();
-    const inFlight = workers.map(({ queue, inFlight }): Sample => [{ queue }, inFlight]);
+    // Waiting retries count too, so that an autoscaler does not take their worker for idle.
+    const inFlight = workers.map(({ queue, inFlight, delayedLocally }): Sample => [
+      { queue },
+      inFlight + delayedLocally,
+    ]);
     const pauses = workers.flatMap(({ queue, paused }): Sample[] =>
       paused ? [[{ queue, reason: paused }, 1]] : []
     );

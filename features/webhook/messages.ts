@@ -308,6 +308,8 @@ function createPushPolicy(
         : undefined,
     retry: "possible",
     retryDelay: { kind: "native" },
+    // A Lambda record comes `from` a queue, whose visibility timeout is already a backoff.
+    defaultBackoff: messages.some(({ from }) => from !== undefined) ? "none" : undefined,
     release: "unbounded",
     poison: { deletable: true, off: "native", optedOut: "native" },
     gatedOff: "native",

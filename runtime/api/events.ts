@@ -84,6 +84,8 @@ export type StallReason =
   | "batch"
   /** To find which message caused a crash, the worker runs one at a time, and that one is slow. */
   | "suspect"
+  /** So many retries are waiting in the worker that it receives only when one of them is due. */
+  | "retriesWaiting"
   /** The worker cannot publish retry copies or dead letters. */
   | "writeFailed"
   /** The worker cannot subscribe or receive. */

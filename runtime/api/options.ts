@@ -45,8 +45,8 @@ export interface RetryOptions {
    * Wait after the first failure, in milliseconds. Each later wait is `multiplier` times the one
    * before. With 0, every retry is immediate.
    *
-   * If you omit it, the first retry waits 1 s, and each later one 30 s. That default does not apply
-   * to `memory()`, `consume()`, pushed messages or Kafka's retry tiers.
+   * If you omit it, the first retry waits 0.5 to 1 s, and each later one 27 to 30 s. That default
+   * does not apply to `memory()`, `consume()`, Lambda or Kafka's retry tiers.
    *
    * @default {undefined}
    */
@@ -168,7 +168,7 @@ export interface BabelQueueOptions extends FlowOptions {
   readonly deadLetter?: boolean | string | DeadLetterQueueOptions;
   /**
    * The backoff between attempts. `{ baseMs: 1_000, multiplier: 2 }` waits 1 s, then 2 s, and so
-   * on. Without `baseMs`, the first retry waits 1 s, and each later one 30 s.
+   * on. Without `baseMs`, the first retry waits up to 1 s, and each later one up to 30 s.
    *
    * If the broker cannot delay, a wait over `maxLocalDelayMs` needs a `companion`.
    * Without one, Kafka's retry tiers replace the computed wait with their fixed delays.

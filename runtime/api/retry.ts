@@ -19,10 +19,11 @@ export const MAX_DELAY_MS: number = 3_155_760_000_000;
 
 /**
  * The default backoff. A single failure costs only a moment, and the default three attempts still
- * outlast a restart of a database.
+ * outlast a restart of a database. Each wait is random within its range, so that messages that have
+ * failed on the same lock do not meet again.
  */
-const FIRST_DEFAULT_WAIT_MS = 1_000;
-const LATER_DEFAULT_WAIT_MS = 30_000;
+const FIRST_DEFAULT_WAIT = { minMs: 500, maxMs: 1_000 } as const;
+const LATER_DEFAULT_WAIT = { minMs: 27_000, maxMs: 30_000 } as const;
 
 /** The default local delay of a release, on a broker that would redeliver it immediately. */
 const RELEASE_PAUSE_MS = 1_000;
@@ -47,6 +48,7 @@ export interface Pace {
  * @param retry The resolved backoff options. A `maxMs` of 0 means no limit.
  * @param attempt The number of the failed attempt, from 1.
  * @param random A number of at least 0 and below 1. With `full` jitter, it scales the backoff.
+ *   Otherwise it places a default wait within its range.
  */
 export function retryDelayMs(
   retry: Omit<Backoff, "maxLocalDelayMs">,
@@ -55,7 +57,8 @@ export function retryDelayMs(
 ): number {
   if (retry.baseMs === 0) return 0; // The factor may overflow, and 0 * Infinity is NaN.
   const limitMs = retry.maxMs === 0 ? Number.MAX_VALUE : retry.maxMs;
-  const defaultMs = attempt <= 1 ? FIRST_DEFAULT_WAIT_MS : LATER_DEFAULT_WAIT_MS;
+  const { minMs, maxMs } = attempt <= 1 ? FIRST_DEFAULT_WAIT : LATER_DEFAULT_WAIT;
+  const defaultMs = retry.jitter === "full" ? maxMs : minMs + (maxMs - minMs) * random;
   const uncappedMs = retry.baseMs === undefined
     ? defaultMs
     : retry.baseMs * retry.multiplier ** (attempt - 1);

@@ -171,6 +171,17 @@ export class ActiveDelivery {
     totals.bytes += sign * this.delivery.body.length;
   }
 
+  /**
+   * Drops the references to the last run's error, before the delivery waits for its next run. An
+   * error may hold a whole HTTP response, which the limit on waiting bodies does not count.
+   */
+  forgetError(): void {
+    const kind = this.outcome?.kind;
+    if (kind === "failed" || kind === "deferred") this.outcome = { kind, error: undefined };
+    // A batch keeps the errors and the data of all its members.
+    if (this.run) this.run.call = undefined;
+  }
+
   /** Resets the delivery for a retry within the worker, after `attempts` earlier attempts. */
   prepareLocalRetry(attempts: number): void {
     this.keptAttempts = attempts;

@@ -107,7 +107,7 @@ export const WAITS: Readonly<Record<WaitState, Wait> & Partial<Record<string, Wa
   awaitingWrite: row("slots", "withoutSlot", {}, "atStart", "inFlight"),
   /**
    * Waits out a retry delay that the broker cannot provide, or the backoff after a failed write. A
-   * shutdown cuts the wait short.
+   * shutdown ends the wait, in the settler.
    */
   delayedLocally: row("settler", "delay", {}, "atStart", "delayedLocally"),
   /**

@@ -36,6 +36,8 @@ function usesDefaultBackoff(
   // Kafka without tiers runs every attempt in the worker. Without a wait, even `consume()` would
   // turn a whole topic into dead letters during a short outage.
   if (policy.retry === "impossible") return !companion || !mode.endsWithQueue;
+  // The sender of a pushed message does the waiting.
+  if (mode.isPushed) return true;
   // Tiers have delays of their own, and a worker that ends with its queue has no time to wait.
   return policy.retryDelay.kind !== "tiers" && !mode.endsWithQueue;
 }

@@ -48,8 +48,17 @@ import { type PendingSettlement, settleBatch, type SettleListener } from "./sett
 import { smallerSettlement, tooLargeText } from "./too_large.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
-/** A requeue that uses no attempt, and is reported as a release. */
-const DEFERRED_REQUEUE: Settlement = { kind: "return", unstarted: true };
+/** A requeue that uses no attempt. After a deferral, it is reported as a release. */
+const UNCOUNTED_REQUEUE: Settlement = { kind: "return", unstarted: true };
+
+/** A stop skips at most this much of the default backoff. The first default wait is no longer. */
+const MAX_SKIPPED_WAIT_MS = 1_000;
+
+/**
+ * A stop settles the delayed deliveries in slices with this many bytes of bodies. Each settlement
+ * may hold several copies of its body until the broker answers.
+ */
+const STOP_SLICE_BYTES = 2 ** 20;
 
 /** The delivery manager, as its settler sees it. */
 export interface SettlerOwner {
@@ -65,18 +74,22 @@ export interface SettlerOwner {
   beginDefaultWait(active: ActiveDelivery): void;
 }
 
-/** A settlement that waits in the worker. */
-interface LocalDelay {
+/** A settlement that is to wait in the worker. */
+interface PlannedDelay {
   readonly settlement: Settlement;
   readonly cause: SettleCause;
   readonly delayMs: number;
+  /** Set when a full queue has rejected the copy: how long to wait, and what to do then. */
+  readonly queueFullPlan?: QueueFullPlan;
+  /** True for the default backoff, which the user has not asked for. See `#settleEarly`. */
+  readonly isDefaultWait?: boolean;
+}
+
+/** A settlement that is waiting in the worker. */
+interface LocalDelay extends PlannedDelay {
   /** When the delay began, by `Clock.elapsed`. */
   readonly sinceMs: number;
   readonly timer: Deadline;
-  /** Set when a full queue has rejected the copy: how long to wait, and what to do then. */
-  readonly queueFullPlan?: QueueFullPlan;
-  /** True for the default backoff, which a shutdown cuts short without a warning. */
-  readonly isDefaultWait?: boolean;
 }
 
 /** The failed writes of one delivery. */
@@ -97,6 +110,8 @@ export class Settler implements SettleListener {
   readonly #env: DeliveryEnvironment;
   readonly #reporter: Reporter;
   readonly #owner: SettlerOwner;
+  /** When the worker started, by `Clock.elapsed`. */
+  readonly #startedAtMs: number;
   readonly #localDelays: Map<ActiveDelivery, LocalDelay> = new Map();
   readonly #writeFailureHistory: Map<ActiveDelivery, WriteFailures> = new Map();
   readonly inPlaceRetries: InPlaceRetries;
@@ -116,6 +131,7 @@ export class Settler implements SettleListener {
     this.#env = env;
     this.#reporter = reporter;
     this.#owner = owner;
+    this.#startedAtMs = env.clock.elapsed();
     this.blockedWrites = new BlockedWrites(env);
     this.inPlaceRetries = new InPlaceRetries(env);
     this.loops = new ReturnLoops(env.clock);
@@ -141,12 +157,19 @@ export class Settler implements SettleListener {
   }
 
   /**
-   * Begins the shutdown: cuts every local delay short, and allows no new ones. In-place retries go
+   * Begins or continues the shutdown: ends local delays, and allows no new ones. In-place retries go
    * on until the worker requeues them, so that `consume` finishes the attempts that it has begun.
+   *
+   * @param maxBytes The size of this slice. `send` ends the next one when all have been answered.
    */
-  endLocalDelays(): void {
+  endLocalDelays(maxBytes: number = STOP_SLICE_BYTES): void {
     this.isShuttingDown = true;
-    for (const active of [...this.#localDelays.keys()]) this.#endLocalDelay(active, true);
+    let bytes = 0;
+    for (const active of this.#localDelays.keys()) {
+      this.#endLocalDelay(active, true);
+      bytes += active.delivery.body.length;
+      if (bytes >= maxBytes) return;
+    }
   }
 
   /**
@@ -180,12 +203,33 @@ export class Settler implements SettleListener {
     if (decision.isInPlace) return this.#retryInPlace(active, decision, cause);
     const { settlement, localDelayMs, isDefaultWait = false } = decision;
     if (localDelayMs <= 0) return this.#beginSettling(active, settlement, cause);
-    if (this.isShuttingDown) {
-      if (!isDefaultWait) this.#reporter.delayCutByStop(localDelayMs, settlement, active);
-      return this.#beginSettling(active, settlement, cause);
-    }
-    this.#startLocalDelay(active, { settlement, cause, delayMs: localDelayMs, isDefaultWait });
+    const delay = { settlement, cause, delayMs: localDelayMs, isDefaultWait };
+    if (this.isShuttingDown) return this.#settleEarly(active, delay, localDelayMs);
+    this.#startLocalDelay(active, delay);
     if (isDefaultWait) this.#owner.beginDefaultWait(active);
+  }
+
+  /**
+   * Settles a delivery whose local delay a stop has ended `remainingMs` too soon.
+   *
+   * A delay that the user has set is cut short. But the default backoff is what outlasts an outage,
+   * and skipping it would let a deploy spend the last attempt at once. So the message is requeued
+   * unchanged, and the next worker repeats the attempt and its wait.
+   *
+   * Workers that never live as long as the wait would repeat the attempt forever. So this worker
+   * must have run for `remainingMs` before the message arrived, which the next worker will not have
+   * if it has just started.
+   */
+  #settleEarly(active: ActiveDelivery, delay: PlannedDelay, remainingMs: number): void {
+    const { settlement, cause, delayMs, isDefaultWait } = delay;
+    if (!isDefaultWait) this.#reporter.delayCutByStop(delayMs, settlement, active);
+    const repeatsAttempt = isDefaultWait && remainingMs > MAX_SKIPPED_WAIT_MS &&
+      active.arrivedAtMs - this.#startedAtMs >= remainingMs;
+    if (!repeatsAttempt) return this.#beginSettling(active, settlement, cause);
+    const { settlement: requeue } = decideDelivery(active, { kind: "shutdown" }, this.#env);
+    // Pulsar takes the message back when the subscription closes. With "shutdown", that would warn.
+    if (requeue.kind === "leave") this.#beginSettling(active, requeue, "surplus");
+    else this.#beginSettling(active, UNCOUNTED_REQUEUE, "shutdown");
   }
 
   #retryInPlace(active: ActiveDelivery, decision: Decision, cause: SettleCause): void {
@@ -195,8 +239,9 @@ export class Settler implements SettleListener {
     // return, so it requeues the message, whose next delivery counts towards `maxMessages`.
     const localDelayMs = decision.localDelayMs || (isDeferral ? MIN_DEFERRAL_WAIT_MS : 0);
     if (isDeferral && this.#env.mode.endsWithQueue) {
-      return this.schedule(active, { settlement: DEFERRED_REQUEUE, localDelayMs }, cause);
+      return this.schedule(active, { settlement: UNCOUNTED_REQUEUE, localDelayMs }, cause);
     }
+    active.forgetError();
     this.inPlaceRetries.add(active, localDelayMs, () => {
       // The message blocks its partition as a requeued one would, which may become a stall.
       this.loops.settled(active.message.messageId, { kind: "return" }, cause);
@@ -205,7 +250,10 @@ export class Settler implements SettleListener {
     });
   }
 
-  #startLocalDelay(active: ActiveDelivery, delay: Omit<LocalDelay, "sinceMs" | "timer">): void {
+  #startLocalDelay(active: ActiveDelivery, delay: PlannedDelay): void {
+    if (delay.settlement.kind === "retry" || delay.settlement.kind === "release") {
+      active.forgetError();
+    }
     const sinceMs = this.#env.clock.elapsed();
     const endsAtMs = delay.queueFullPlan?.wakeAtMs ?? sinceMs + delay.delayMs;
     active.moveTo(delay.queueFullPlan ? "awaitingRoom" : "delayedLocally");
@@ -224,10 +272,8 @@ export class Settler implements SettleListener {
       return this.#endQueueFullWait(active, delay, delay.queueFullPlan, isCutShort);
     }
     active.waitedMs = isCutShort ? this.#env.clock.elapsed() - sinceMs : delayMs;
-    if (isCutShort && !delay.isDefaultWait) {
-      this.#reporter.delayCutByStop(delayMs, settlement, active);
-    }
-    this.#beginSettling(active, settlement, cause);
+    if (isCutShort) this.#settleEarly(active, delay, delayMs - active.waitedMs);
+    else this.#beginSettling(active, settlement, cause);
   }
 
   /**
@@ -318,6 +364,7 @@ export class Settler implements SettleListener {
 
   /** Passes the unsent settlements to the transport, in one batch for each subscription. */
   send(): void {
+    if (this.isShuttingDown && this.pendingCount === 0) this.endLocalDelays();
     if (this.#unsentSettlements.length === 0) return;
     const unsent = this.#unsentSettlements;
     this.#unsentSettlements = [];

@@ -101,6 +101,9 @@ const DEFERRED_MS = 1_800_000;
 const STALL_CURE =
   "Use 'bq workers' to see what the workers are running. Check their logs, and give handlers a " +
   "timeout.";
+const RETRIES_WAITING_CURE =
+  "Find out why the messages fail. With the option 'companion', retries wait outside the worker, " +
+  "unless they must stay in order.";
 const RATE_LIMIT_CURE = "Raise the 'rateLimit' if you can, or wait.";
 
 const LABELS: Readonly<Record<QueueState, string>> = {
@@ -126,6 +129,7 @@ const STALL_TEXTS: Readonly<Record<StallReason, string>> = {
   dependency: "a dependency is failing",
   batch: "a batch is still filling",
   suspect: "a message that is running in isolation after a crash has not finished",
+  retriesWaiting: "so many retries are waiting in the worker that it cannot receive more messages",
   writeFailed: "retries or dead letters cannot be written",
   connection: "the worker cannot receive messages",
 };
@@ -321,7 +325,11 @@ function detectStall({ work, nowMs }: Facts): QueueStatus | undefined {
   }.`;
   return unplannedStalls.length > 0
     ? {
-      ...createStatus("stalled", text, STALL_CURE),
+      ...createStatus(
+        "stalled",
+        text,
+        reason === "retriesWaiting" ? RETRIES_WAITING_CURE : STALL_CURE,
+      ),
       ...(reason === "retryAfter" && earliestPauseEnd(culprits)),
     }
     : { ...createStatus("stalled", text, RATE_LIMIT_CURE), planned: true };

@@ -27,20 +27,31 @@ local ready, processing, deadlines, crashes = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 --@include parts/head.lua
 
 -- Chooses where LREM starts to search the processing list: '1' for the head, '-1' for the tail.
--- The tail is the default, because new reservations are there and stale ones collect at the head.
--- But a prefetching worker acknowledges its oldest messages. So if the call has several settlements
--- and the list is long, this first looks for `raw` near the head.
-local function nearer_end(raw)
-  local length = #ARGV[7] > 1 and redis.pcall('LLEN', processing)
+-- The tail is the default, because new reservations are there. But a retry that has waited is near
+-- the head, and so are the messages that a prefetching worker acknowledges. So in a long list, this
+-- looks for `raw` within `reach` values of each end, and widens that search up to `max_reach`.
+local function nearer_end(raw, reach, max_reach)
+  local length = redis.pcall('LLEN', processing)
   if type(length) ~= 'number' or length < 128 then
     return '-1'
   end
-  local at = redis.pcall('LPOS', processing, raw, 'MAXLEN', math.min(math.floor(length / 2), 4096))
-  return type(at) == 'number' and '1' or '-1'
+  max_reach = math.min(max_reach, math.floor(length / 2))
+  while true do
+    reach = math.min(reach, max_reach)
+    if type(redis.pcall('LPOS', processing, raw, 'MAXLEN', reach)) == 'number' then
+      return '1'
+    end
+    if reach == max_reach
+      or type(redis.pcall('LPOS', processing, raw, 'RANK', -1, 'MAXLEN', reach)) == 'number' then
+      return '-1'
+    end
+    reach = reach * 8
+  end
 end
 
--- The result of `nearer_end` for this call's first acknowledgement, reused for the others.
-local from_end
+-- The end that this call's acknowledgements search from. A call with several settlements chooses
+-- it once, with one look at the head.
+local from_end = #ARGV[7] == 1 and '-1'
 
 local function acknowledge(member)
   local removed = redis.pcall('ZREM', deadlines, member)
@@ -48,7 +59,7 @@ local function acknowledge(member)
     return removed
   end
   local raw = string.sub(member, 34)
-  from_end = from_end or nearer_end(raw)
+  from_end = from_end or nearer_end(raw, 4096, 4096)
   local ended = redis.pcall('LREM', processing, from_end, raw)
   if failed(ended) then
     -- Restore a deadline, or no sweep would ever find the value again.
@@ -79,7 +90,7 @@ if ARGV[7] ~= '' then
     redis.call('ZREM', deadlines, member)
     local moved = redis.pcall('RPUSH', ready, kind == 'r' and value or raw)
     if not failed(moved) then
-      moved = redis.pcall('LREM', processing, -1, raw)
+      moved = redis.pcall('LREM', processing, nearer_end(raw, 64, math.huge), raw)
       if failed(moved) then
         redis.call('RPOP', ready)
       end

@@ -39,6 +39,11 @@ const FATAL_REPLY =
 /** Error replies that reject the login. The server did not run the command. */
 const LOGIN_REFUSED = /\b(NOAUTH|WRONGPASS)\b|invalid password|no password is set/;
 
+/** Matches what precedes an error code: nothing, or a prefix added by Redis 6.2 or a client. */
+const BEFORE_ERROR_CODE = "(?:^-?|: -?|Error: )";
+const errorCodePattern = (...codes: string[]): RegExp =>
+  new RegExp(`${BEFORE_ERROR_CODE}(?:${codes.join("|")})\\b`);
+
 /** The advice that `withAdvice` appends to a native error text. The first matching pattern wins. */
 const ADVICE_BY_PATTERN: readonly (readonly [answer: RegExp, hint: string])[] = [
   [/^MOVED\b/, "the server is part of a Redis Cluster; set the option 'cluster'"],
@@ -51,6 +56,11 @@ const ADVICE_BY_PATTERN: readonly (readonly [answer: RegExp, hint: string])[] = 
     /\bWRONGTYPE\b/,
     "the key holds other data, such as a Redis Stream of Symfony Messenger, and this library " +
     "keeps a queue in a list; the command TYPE shows which; use another name or prefix",
+  ],
+  [
+    errorCodePattern("OOM"),
+    "the server is full; check its dead-letter queues, such as '<queue>.dlq', because dead " +
+    "letters stay until you remove them",
   ],
   [
     /unknown redis command|unknown command .B?LMOVE/i,
@@ -79,11 +89,6 @@ const ADVICE_BY_PATTERN: readonly (readonly [answer: RegExp, hint: string])[] = 
     "for the commands and key patterns that the scripts need",
   ],
 ];
-
-/** Matches what precedes an error code: nothing, or a prefix added by Redis 6.2 or a client. */
-const BEFORE_ERROR_CODE = "(?:^-?|: -?|Error: )";
-const errorCodePattern = (...codes: string[]): RegExp =>
-  new RegExp(`${BEFORE_ERROR_CODE}(?:${codes.join("|")})\\b`);
 
 /**
  * The category of an error, which decides how the transport reacts.
@@ -211,7 +216,7 @@ export function connectionError(action: string, error: unknown): ConnectionError
 export function withAdvice(nativeText: string): string {
   const advice = ADVICE_BY_PATTERN.find(([pattern]) => pattern.test(nativeText))?.[1];
   const text = REWORDINGS.find(([pattern]) => pattern.test(nativeText))?.[1] ?? nativeText;
-  return advice === undefined ? text : `${text}; ${advice}`;
+  return advice === undefined ? text : `${text.replace(/\.$/, "")}; ${advice}`;
 }
 
 /** Returns true if the server's ACL forbids one of the command's keys. */

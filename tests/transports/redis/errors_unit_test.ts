@@ -105,6 +105,8 @@ test("connectionError() rewords errors that name a client option which the user 
 });
 
 const ADVICE_CASES = [
+  { text: "OOM command not allowed", advice: /dead-letter queues, such as '<queue>\.dlq'/ },
+  { text: asScriptError("OOM command not allowed"), advice: /dead-letter queues/ },
   { text: "NOAUTH HELLO must be called", advice: /redis:\/\/user:password@host/ },
   {
     text: 'Protocol error, got "H" as reply type byte',

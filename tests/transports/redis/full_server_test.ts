@@ -248,7 +248,7 @@ for (const { server, options } of SERVERS) {
         const job = await jobs.publish(URN, {}, { ...later, messageId: "job" });
         const timer = await bq.publish(URN, {}, { ...later, cancelable: true });
         await setup.fill();
-        await assert.rejects(bq.publish(URN, {}), OUT_OF_MEMORY);
+        await assert.rejects(bq.publish(URN, {}), { message: /OOM .*'maxmemory'.*'<queue>\.dlq'/ });
         await assert.rejects(bq.publish(URN, {}, later), OUT_OF_MEMORY);
         await assert.rejects(
           bq.publish(URN, {}, { messageId: timer, cancelable: true }),

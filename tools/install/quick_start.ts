@@ -51,19 +51,30 @@ async function runSteps(blocks: readonly string[], initialTerminal: Terminal): P
   // The install block changes directory, so continue in the one that the appended `pwd` printed.
   const terminal = { ...initialTerminal, cwd: installOutput.trim().split("\n").at(-1)! };
   const startCommand = start.replace(/^docker run .*\n/, "");
-  const runProgramWith = (extraLines: string, expected: string): Promise<void> => {
+  const runProgramWith = (
+    extraLines: string,
+    expected: string,
+    meanwhile?: () => Promise<void>,
+  ): Promise<void> => {
     const code = program.replace("await runWorker(", `${extraLines}await runWorker(`);
     Deno.writeTextFileSync(`${terminal.cwd}/main.ts`, code);
-    return runUntil(startCommand, expected, terminal);
+    return runUntil(startCommand, expected, terminal, meanwhile);
   };
 
   await runProgramWith("", "order 1042");
   // The handler throws on every attempt, so its message moves to the dead-letter queue.
   await runProgramWith(failingCode, "orders.dlq");
-  assert.match(await runScript(`${redrive.trimEnd()} --yes`, terminal), /the ledger is down/);
   // As the README instructs, fix the handler and stop publishing. The redriven message then runs.
   const fixedHandler = failingCode.replace(/^ *(throw|await bq\.publish).*\n/gm, "");
-  await runProgramWith(fixedHandler, "payment 1042, attempt 1");
+  await runProgramWith(fixedHandler, "payment 1042, attempt 1", async () => {
+    // The program needs a moment to start and report its status, so repeat only `bq workers`.
+    const listWorkers = redrive.replace(/^bq dlq .*\n/gm, "");
+    const deadline = Date.now() + TIMEOUT_MS;
+    while (!/ working /.test(await runScript(listWorkers, terminal))) {
+      assert.ok(Date.now() < deadline, "'bq workers' does not list the program");
+    }
+    assert.match(await runScript(`${redrive.trimEnd()} --yes`, terminal), /the ledger is down/);
+  });
 }
 
 /** Runs a script and returns its standard output. Throws if a command fails. */
@@ -73,8 +84,17 @@ async function runScript(script: string, terminal: Terminal): Promise<string> {
   return result.stdout;
 }
 
-/** Runs a command until it prints `expected`, then sends Ctrl-C and requires a clean exit. */
-async function runUntil(command: string, expected: string, terminal: Terminal): Promise<void> {
+/**
+ * Runs a command until it prints `expected`, then sends Ctrl-C and requires a clean exit.
+ *
+ * @param meanwhile What the user does in a second terminal while the command runs.
+ */
+async function runUntil(
+  command: string,
+  expected: string,
+  terminal: Terminal,
+  meanwhile?: () => Promise<void>,
+): Promise<void> {
   const child = new Deno.Command("bash", {
     ...terminal,
     args: ["-c", `exec 2>&1 ${command}`],
@@ -82,6 +102,10 @@ async function runUntil(command: string, expected: string, terminal: Terminal): 
     stdout: "piped",
     signal: AbortSignal.timeout(TIMEOUT_MS),
   }).spawn();
+  await meanwhile?.().catch((error) => {
+    child.kill();
+    throw error;
+  });
   let output = "";
   for await (const text of child.stdout.pipeThrough(new TextDecoderStream())) {
     const wasInterrupted = output.includes(expected);

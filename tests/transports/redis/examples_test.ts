@@ -119,6 +119,13 @@ for (const platform of IS_SHORT_RUN ? ["deno"] as const : ["deno", "bun"] as con
     options,
   );
 
+  test(`the README's program handles a delayed message, on ${platform}`, async () => {
+    const delayed = program.replace("{ order_id: 1042 }", "$&, { delayMs: 1_000 }");
+    assert.notEqual(delayed, program);
+    const path = saveSample("delayed.ts", delayed, freshQueue());
+    await assertPrintsAndStops(platform, path, "order 1042\n");
+  }, options);
+
   test(`the README's program runs unchanged on threads, on ${platform}`, async () => {
     const queue = freshQueue();
     saveSample("worker.ts", program, queue);

@@ -99,8 +99,11 @@ export type Outcome =
   | { readonly kind: "poison"; readonly cause: string }
   /** The broker's metadata has another schema version, so the body was not read. */
   | { readonly kind: "gated"; readonly version: unknown }
-  /** The write of an earlier settlement failed. Without `failed`, the write is not repeated. */
-  | { readonly kind: "writeFailed"; readonly failed?: FailedWrite }
+  /**
+   * The write of an earlier settlement failed. Without `failed`, the write is not repeated. With
+   * `refused`, only its delay was at fault.
+   */
+  | { readonly kind: "writeFailed"; readonly failed?: FailedWrite; readonly refused?: RefusedDelay }
   /** The worker is stopping, or the message arrived after the stop was requested. */
   | { readonly kind: "shutdown"; readonly unstarted?: true }
   /** The queue is paused. With an `error`, the handler of this message has asked for the pause. */
@@ -118,6 +121,15 @@ export interface FailedWrite {
   readonly forMs: number;
   /** True if the message keeps crashing workers. A copy would lose the evidence of that. */
   readonly crashesWorkers?: boolean;
+}
+
+/** A retry or a release whose delay the broker has refused. */
+export interface RefusedDelay {
+  readonly settlement: Extract<Settlement, { kind: "retry" | "release" }>;
+  /** The kind of outcome that led to the settlement. */
+  readonly cause: Outcome["kind"];
+  /** The handler's error, unless the worker has dropped it during an earlier wait. */
+  readonly error: unknown;
 }
 
 /**
@@ -212,7 +224,9 @@ export function decide(
     case "gated":
       return decideUnsupportedVersion(input, outcome.version);
     case "writeFailed":
-      return decideFailedWrite(input, outcome.failed);
+      return outcome.refused
+        ? decideLocalDelay(input, outcome.refused)
+        : decideFailedWrite(input, outcome.failed);
     case "shutdown":
     case "paused":
     case "surplus":
@@ -514,6 +528,30 @@ function decideFailedWrite(input: DecisionInput, failedWrite?: FailedWrite): Dec
   return { settlement: failedWrite.settlement, localDelayMs: waitMs };
 }
 
+/** Moves a delay that the broker has refused into the worker. Contract: Q5. */
+function decideLocalDelay(
+  input: DecisionInput,
+  { settlement, cause, error }: RefusedDelay,
+): Decision {
+  const { baseMs, maxLocalDelayMs } = input.options.retry;
+  const pace = retryPace(settlement.delayMs, { kind: "local" }, maxLocalDelayMs);
+  if (settlement.kind === "release") return decisionWithPace({ kind: "release", delayMs: 0 }, pace);
+  const isDefault = baseMs === undefined && cause !== "deferred" &&
+    requestedDelayMs(error, "retry_after") === undefined;
+  // As in `backoffPace`, a shortened default has no `requestedMs`, and so causes no warning.
+  const localPace: Pace = isDefault
+    ? { delayMs: 0, localDelayMs: pace.localDelayMs, isDefaultWait: true }
+    : pace;
+  // The body is created again after the wait, so that the worker does not hold two meanwhile.
+  const { attempts } = settlement;
+  return decideRetry(input, attempts, localPace, lazyCopy(input, attempts, cause === "poison"));
+}
+
+/** Returns a function that creates a copy's body. A poison body cannot be edited. */
+function lazyCopy(input: DecisionInput, attempts: number, isPoison: boolean): () => Uint8Array {
+  return () => isPoison ? input.subject.body : editedBody(input, { attempts });
+}
+
 /**
  * Replaces a message whose dead letter was refused with a delayed copy, if the policy has a delay
  * for that. The copy keeps the count, so its delivery is the last attempt again. Contract: G36.
@@ -528,8 +566,7 @@ function decideCopyOfRefusedLetter(
   // The copy of a message with an unsupported schema version would lose that version.
   if (reason === "gated" || failedWrite.crashesWorkers) return undefined;
   const attempts = clampAttempts(input.subject.reconciled);
-  const createBody = (): Uint8Array =>
-    reason === "poison" ? input.subject.body : editedBody(input, { attempts });
+  const createBody = lazyCopy(input, attempts, reason === "poison");
   return decideRetry(input, attempts, { delayMs, localDelayMs: 0 }, createBody);
 }
 

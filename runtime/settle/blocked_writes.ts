@@ -20,7 +20,7 @@ const BLOCKED_AFTER_MS = 100;
 /** A worker stops receiving while it holds this many blocked writes. */
 const MAX_BLOCKED_WRITES = 1_000;
 
-/** One worker's blocked writes. A delivery stays blocked until it leaves the worker. */
+/** One worker's blocked writes. A delivery stays blocked until it leaves, or gets a fallback. */
 export class BlockedWrites {
   readonly #env: DeliveryEnvironment;
   /** Writes in flight that are not blocked yet, each with the timer that will mark it so. */

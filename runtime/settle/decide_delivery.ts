@@ -7,10 +7,18 @@
 
 import { markOfCopy } from "../../transports/kit/delivery_limit_copies.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
+import { needsLocalDelay } from "../../transports/kit/rules.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
-import { ACK, decide, type Decision, type Outcome } from "../delivery/decide.ts";
+import {
+  ACK,
+  decide,
+  type Decision,
+  type Outcome,
+  type TimedSettlement,
+} from "../delivery/decide.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import { optionsFor } from "../delivery/examine.ts";
+import type { PendingSettlement } from "./settle_batch.ts";
 
 /**
  * Decides how to settle a delivery. A handler's `maxAttempts` and `retry` override the client's.
@@ -66,4 +74,21 @@ export function decideDelivery(
   const { run } = active;
   const hasRun = outcome.kind === "deferred" || run?.reachedHandler || run?.reachedHandlerBefore;
   return hasRun ? { ...decision, settlement: { ...settlement, hasRun } } : decision;
+}
+
+/**
+ * Returns the decision that replaces a failed write, if only the place of its delay was at fault.
+ * The broker stands in for the companion, and the worker for the broker.
+ */
+export function decideFallback(
+  { active, settlement, cause }: PendingSettlement,
+  writeError: unknown,
+  env: DeliveryEnvironment,
+): Decision | undefined {
+  // Only a copy planned by the companion has `instead`.
+  const { instead } = settlement as TimedSettlement;
+  if (instead || !("delayMs" in settlement) || !needsLocalDelay(writeError)) return instead;
+  const error = active.outcome?.kind === "failed" ? active.outcome.error : undefined;
+  const refused = { settlement, cause, error };
+  return decideDelivery(active, { kind: "writeFailed", refused }, env);
 }

@@ -13,6 +13,7 @@
  *
  * - The write went to the _companion_, an optional store that delays messages for the broker. The
  *   broker's own retry replaces it.
+ * - The broker refused the copy's delay. A local delay replaces it, followed by an undelayed copy.
  * - The write was too large. A smaller dead letter replaces it.
  * - The queue is full. The worker keeps the delivery, and runs the next attempt itself.
  * - Otherwise the broker's policy decides: repeat the write, or requeue the original.
@@ -31,10 +32,10 @@ import type { Deadline } from "../../internal/util/deadlines.ts";
 import { callAsPromise } from "../../internal/util/timeouts.ts";
 import type { Settlement, SettleResult } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
-import type { Decision, TimedSettlement } from "../delivery/decide.ts";
+import type { Decision } from "../delivery/decide.ts";
 import { notifyFailureListener } from "../delivery/final_failure.ts";
 import { BlockedWrites } from "./blocked_writes.ts";
-import { decideDelivery } from "./decide_delivery.ts";
+import { decideDelivery, decideFallback } from "./decide_delivery.ts";
 import {
   MIN_DEFERRAL_WAIT_MS,
   planForFullQueue,
@@ -437,8 +438,7 @@ export class Settler implements SettleListener {
     this.blockedWrites.settleFinished(active);
     // With the cause "writeFailed", this settle was already the last resort after a failed write.
     if (codeOf(error) === "settle_write_failed" && cause !== "writeFailed") {
-      // Only a copy planned by the companion has `instead`, the decision to use if its write fails.
-      const fallback = (pending.settlement as TimedSettlement).instead;
+      const fallback = decideFallback(pending, error, this.#env);
       const isReplaced = !fallback && this.#trySmallerWrite(pending, error);
       if (!isReplaced) this.#recoverFromFailedWrite(pending, error, fallback);
       return;
@@ -464,8 +464,8 @@ export class Settler implements SettleListener {
   /**
    * Chooses what follows a failed write. The original is still unacknowledged. Contract: G36.
    *
-   * @param fallback A decision that needs only the broker. Set if the write went through the
-   *   companion, which reports its own failures.
+   * @param fallback The result of `decideFallback`. If it is set, the companion or the transport
+   *   has reported the failure itself.
    */
   #recoverFromFailedWrite(pending: PendingSettlement, error: unknown, fallback?: Decision): void {
     const { active, settlement, cause } = pending;
@@ -481,6 +481,9 @@ export class Settler implements SettleListener {
     active.lease?.start();
     active.moveTo("deciding");
     if (fallback !== undefined) {
+      // The delivery no longer waits for this write, so it must not count towards their limit.
+      this.blockedWrites.forget(active);
+      this.#writeFailureHistory.delete(active);
       if (fallback.requestedMs !== undefined) {
         this.#reporter.delayCutByLimit(fallback.requestedMs, active);
       }

@@ -221,6 +221,14 @@ export function isPrecaution(error: unknown): boolean {
   return hasFlagInCauseChain(error, "isPrecaution");
 }
 
+/**
+ * Returns true if a write failed because the broker cannot delay its copy, although the policy says
+ * that it can. The transport sets the flag `needsLocalDelay` on the error or on one of its causes.
+ */
+export function needsLocalDelay(error: unknown): boolean {
+  return hasFlagInCauseChain(error, "needsLocalDelay");
+}
+
 function hasFlagInCauseChain(error: unknown, flag: string): boolean {
   for (let depth = 0; error !== undefined && depth < MAX_CAUSE_DEPTH; depth++) {
     if (Object(error)[flag] === true) return true;

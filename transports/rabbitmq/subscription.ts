@@ -244,7 +244,7 @@ export class RabbitmqSource implements Source<Arrival> {
         const { body, attempts, delayMs } = settlement;
         const properties = copyProperties(message, body, attempts, this.#username);
         return this.#replacements.replaceAndAck(entry, settlement, {
-          place: { queue, delayMs },
+          place: { queue, delayMs, mayWaitInWorker: true },
           body,
           properties,
         });
@@ -256,7 +256,7 @@ export class RabbitmqSource implements Source<Arrival> {
           copyProperties(message, body, undefined, this.#username),
         );
         return this.#replacements.replaceAndAck(entry, settlement, {
-          place: { queue, delayMs },
+          place: { queue, delayMs, mayWaitInWorker: true },
           body,
           properties,
         });

@@ -46,7 +46,7 @@ import {
   verbatimProperties,
 } from "./message.ts";
 import { byteLimitFault } from "./publishing/byte_limit.ts";
-import { assertName } from "./publishing/names.ts";
+import { assertName, nameProblemOf } from "./publishing/names.ts";
 import { Nodes } from "./connecting/nodes.ts";
 import { ReservedHeaderWarning } from "./publishing/omissions.ts";
 import {
@@ -374,7 +374,7 @@ const CANCEL_SENSITIVE_SETTING = /^(durable|auto_delete|x-single-active-consumer
 
 async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<RabbitmqSource> {
   const { receiving, books, sources } = transport;
-  const { queue, options: { snapshot, fair, prefetch, concurrency } } = book;
+  const { queue, options: { snapshot, fair, prefetch, concurrency, deadLetterQueue } } = book;
   await receiving.broker.open();
   for (const otherBook of books) {
     if (otherBook.queue !== queue || !otherBook.stopped.aborted) continue;
@@ -403,6 +403,10 @@ async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<Ra
   });
   sources.set(book, source);
   await source.consumer.open();
+  // With `queues: "leave"`, the transport does not even check a queue.
+  const mayRenew = deadLetterQueue !== undefined && transport.options.declare !== false &&
+    nameProblemOf(deadLetterQueue) === undefined;
+  if (mayRenew) void receiving.queues.renewals.keepRenewing(deadLetterQueue, book.stopped);
   return source;
 }
 

@@ -1,6 +1,7 @@
 /**
- * Limits the channels that one connection uses to count delay queues. Each count needs its own
- * channel, and a broker closes the whole connection if it opens too many.
+ * Limits the channels that one connection uses to count delay queues and to renew dead-letter
+ * queues. Each request needs its own channel, and a broker closes the whole connection
+ * if it opens too many.
  *
  * @module
  */

@@ -26,7 +26,10 @@ import { nameProblemOf } from "./names.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /** The broker cannot delay a message, so the worker has to delay it locally. */
-export class NoDelayError extends ConnectionError {}
+export class NoDelayError extends ConnectionError {
+  /** The flag by which the worker recognizes this error among the causes of a failed write. */
+  readonly needsLocalDelay: true = true;
+}
 
 /** Access to the broker's queues. `find` and `declare` reject with the broker's error. */
 export interface QueueCalls {

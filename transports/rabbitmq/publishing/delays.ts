@@ -27,10 +27,10 @@ export const DELAYS_MS: readonly number[] = [
 ];
 
 /**
- * How long a delay queue is used before it is checked or declared again. That also restarts the
- * `x-expires` countdown of a classic queue that has one.
+ * How long a delay queue is used before it is checked again, and so how often a queue without a
+ * consumer is renewed. See `renewals.ts`.
  */
-export const RENEW_MS: number = MINUTE;
+export const RENEW_MS: number = 20 * SECOND;
 
 /** Rounds a delay up to the next of `DELAYS_MS`, capped at `MAX_DELAY_MS`. 0 stays 0. */
 export function roundUpDelay(ms: number): number {

@@ -8,8 +8,9 @@
  *    `"passive"` only checks, and false does nothing. Users set this with `queues` and `arguments`.
  * 2. For a delay, a delay queue is chosen, or the queue is bound to the delay exchange.
  *
- * The result is cached until the connection is lost or `forget` is called, and step 2 for at most
- * `RENEW_MS`. The class also tracks which queues may be _starting_: a new quorum queue refuses
+ * The result is cached until the connection is lost or `forget` is called. Step 2 is repeated after
+ * `RENEW_MS` for a delay queue, which also renews it (`renewals.ts`), and after `REBIND_MS` for the
+ * exchange. The class also tracks which queues may be _starting_: a new quorum queue refuses
  * messages until it has a leader, so `Publisher` retries such a refusal.
  *
  * The broker logs an error for each missing queue that is counted, which includes every unused
@@ -24,7 +25,7 @@ import { type Clock, ConnectionError, Once } from "@bq/core/transport";
 import type { RabbitChannel } from "../client.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { ChannelBudget } from "./channel_budget.ts";
-import { DelayQueueChoice, type QueueCalls } from "./delay_queues.ts";
+import { DelayQueueChoice, NoDelayError, type QueueCalls } from "./delay_queues.ts";
 import { delayQueueOf, delayQueuesOf, RENEW_MS } from "./delays.ts";
 import {
   connectionError,
@@ -37,6 +38,7 @@ import {
 import { nameProblemOf } from "./names.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { TimedCounter } from "./questions.ts";
+import { Renewals } from "./renewals.ts";
 
 /** A queue, and the delay on the way to it, that must be prepared before a publish or receive. */
 export interface PublishTarget {
@@ -45,6 +47,8 @@ export interface PublishTarget {
   readonly deadLetters?: boolean;
   /** How long messages wait before they reach the queue; 0 for no delay. */
   readonly delayMs?: number;
+  /** True for a retry or a release, which waits in the worker if there is no delay queue. */
+  readonly mayWaitInWorker?: boolean;
 }
 
 /**
@@ -65,11 +69,15 @@ const EMPTY_START_TIMEOUT_MS = 2_000;
 /** How long `describeSparingly` remembers that a queue is missing or forbidden. */
 const REFUSAL_CACHE_MS = 60_000;
 
+/** How long a binding to the delay exchange, or a fatal failure to create it, is cached. */
+const REBIND_MS = 60_000;
+
 /**
  * Prepares and counts queues. Queues are declared durable, not exclusive and without auto-delete,
  * and are prepared again after a reconnect. Contract: Q3, Q15.
  */
 export class Queues {
+  readonly renewals: Renewals;
   readonly #broker: BrokerConnection;
   readonly #options: ResolvedOptions;
   readonly #clock: Clock;
@@ -85,6 +93,9 @@ export class Queues {
    * majority does. The worker reports `writeFailed` after 20 s, and then uses the spare name.
    */
   readonly #unresponsiveQueues: Set<string> = new Set();
+  /** The latest failure to find a delay queue, keyed by `#cacheKey`. */
+  readonly #delayRefusals: Map<string, { readonly error: Error; readonly untilMs: number }> =
+    new Map();
   /** Work queues for which a risky delay queue has been reported. */
   readonly #warnedQueues: Once = new Once();
   /** Caches the results of `differenceOf`, because the broker logs each refused declaration. */
@@ -100,7 +111,8 @@ export class Queues {
   /** Declaring a disabled queue type closes the connection, so quorum is tried only once. */
   #hasNoQuorum = false;
   readonly #timedCounter: TimedCounter;
-  readonly #delayCountBudget: ChannelBudget;
+  /** Limits the channels of the requests that can be numerous: delay counts, and renewals. */
+  readonly #channelBudget: ChannelBudget;
   /** A cached fatal error, because declaring an unknown exchange type closes the connection. */
   #exchangeFailure: { readonly error: ConnectionError; readonly untilMs: number } | undefined;
 
@@ -117,12 +129,21 @@ export class Queues {
     this.#clock = clock;
     this.#boundAtMs = boundAtMs;
     this.#timedCounter = new TimedCounter((queue) => this.count(queue), clock);
-    this.#delayCountBudget = new ChannelBudget(broker);
+    this.#channelBudget = new ChannelBudget(broker);
+    this.renewals = new Renewals({
+      withChannel: (request) => this.#withChannel(request),
+      check: (queue) => this.#channelBudget.run(() => this.count(queue)),
+      declareDeadLetterQueue: options.declare === "passive"
+        ? undefined
+        : (queue) =>
+          this.#channelBudget.run(() => this.#declareMissing(queue, this.#argumentsFor(true))),
+    }, clock);
     broker.watch(() => {
       if (broker.connection !== undefined) return;
       this.#preparedAtMs.clear();
       this.#boundAtMs.clear();
       this.#unresponsiveQueues.clear();
+      this.#delayRefusals.clear();
     });
   }
 
@@ -134,7 +155,9 @@ export class Queues {
     if (preparedAtMs === undefined) {
       return this.#options.declare === false && !this.#isDelayed(place);
     }
-    return !this.#isDelayed(place) || this.#clock.elapsed() - preparedAtMs < RENEW_MS;
+    if (!this.#isDelayed(place)) return true;
+    const maxAgeMs = this.#usesExchange(place) ? REBIND_MS : RENEW_MS;
+    return this.#clock.elapsed() - preparedAtMs < maxAgeMs;
   }
 
   /** Maps a name from `delayQueueOf` to the chosen delay queue. Other names are unchanged. */
@@ -198,6 +221,10 @@ export class Queues {
   async prepare(place: PublishTarget): Promise<void> {
     if (this.isPrepared(place)) return;
     const key = this.#cacheKey(place);
+    // Finding that no delay queue can be used takes several requests, which would hold up every
+    // later retry. A publish has no fallback, so it always asks the broker.
+    const refusal = place.mayWaitInWorker ? this.#delayRefusals.get(key) : undefined;
+    if (refusal !== undefined && this.#clock.elapsed() < refusal.untilMs) throw refusal.error;
     let pending = this.#pendingPreparations.get(key);
     if (pending === undefined) {
       pending = this.#prepare(place, key).finally(() => this.#pendingPreparations.delete(key));
@@ -284,7 +311,7 @@ export class Queues {
     const names = delayQueuesOf(queue).filter((name) => !nameProblemOf(name));
     return Promise.all(
       names.map((name) =>
-        this.#delayCountBudget.run(() => this.describe(name)).then(
+        this.#channelBudget.run(() => this.describe(name)).then(
           (state) => state?.ready ?? 0,
           (error) => replyCodeOf(error) === 403 ? undefined : Promise.reject(error),
         )
@@ -306,11 +333,15 @@ export class Queues {
       if (this.#options.delayExchange === undefined) {
         await this.#chooseDelayQueue(place);
         this.#preparedAtMs.set(key, startedMs);
+        this.#delayRefusals.delete(key);
       } else {
         await this.#prepareExchange(queue, this.#options.delayExchange);
         this.#boundAtMs.set(queue, startedMs);
       }
     } catch (error) {
+      if (error instanceof NoDelayError) {
+        this.#delayRefusals.set(key, { error, untilMs: this.#clock.elapsed() + RENEW_MS });
+      }
       // A queue that cannot be bound may have been deleted.
       if (this.#usesExchange(place)) this.forget(queue);
       throw connectionError(`use queue '${queue}'`, this.#broker.resolveRootCause(error));
@@ -350,9 +381,11 @@ export class Queues {
     }
   }
 
-  /** Checks that a queue exists. An empty queue may be new, so it is marked as starting. */
-  async #checkExists(queue: string, counter: Pick<TimedCounter, "count"> = this): Promise<void> {
-    if (await counter.count(queue) === 0) this.#markStarting(queue, EMPTY_START_TIMEOUT_MS);
+  /** Counts a queue that must exist. An empty queue may be new, so it is marked as starting. */
+  async #checkExists(queue: string, counter: Pick<TimedCounter, "count"> = this): Promise<number> {
+    const count = await counter.count(queue);
+    if (count === 0) this.#markStarting(queue, EMPTY_START_TIMEOUT_MS);
+    return count;
   }
 
   /** Checks that a queue exists after a refused declaration. If it does not, throws `refusal`. */
@@ -397,8 +430,11 @@ export class Queues {
   }
 
   async #chooseDelayQueue({ queue, delayMs = 0 }: PublishTarget): Promise<void> {
+    const messageCounts = new Map<string, number>();
     const calls: QueueCalls = {
-      find: (name) => this.#checkExists(name, this.#timedCounter),
+      find: async (name) => {
+        messageCounts.set(name, await this.#checkExists(name, this.#timedCounter));
+      },
       declare: (name, args) =>
         this.#declare(name, args).catch((error) => {
           const isQuorum = args["x-queue-type"] === "quorum";
@@ -412,6 +448,7 @@ export class Queues {
     const { name, risk } = await new DelayQueueChoice(calls, this.#options, queue, delayMs).make();
     this.#chosenDelayQueues.set(delayQueueOf(queue, delayMs), name);
     if (risk !== undefined && this.#warnedQueues.first(queue)) this.#warnOfDelayRisk(risk);
+    await this.renewals.renewDelayQueue(name, messageCounts.get(name));
   }
 
   async #prepareExchange(queue: string, exchange: string): Promise<void> {
@@ -436,7 +473,7 @@ export class Queues {
         this.#broker.resolveRootCause(error),
       );
       // The cached error expires, since an operator may enable the plugin or grant the permission.
-      const untilMs = this.#clock.elapsed() + RENEW_MS;
+      const untilMs = this.#clock.elapsed() + REBIND_MS;
       if (failure.fatal) this.#exchangeFailure = { error: failure, untilMs };
       throw failure;
     }

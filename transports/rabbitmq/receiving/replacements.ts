@@ -19,7 +19,6 @@ import {
   type SettleResult,
   sleep,
   type TransportContext,
-  withTimeout,
 } from "@bq/core/transport";
 import type { Queues } from "../publishing/queues.ts";
 import type { RabbitProperties } from "../client.ts";
@@ -32,15 +31,6 @@ import type { OwnCopies } from "./own_copies.ts";
 import { type Draft, Publication } from "../publishing/publication.ts";
 import type { Publisher } from "../publisher.ts";
 import { routedToOf, withRoutedTo } from "./routed_to.ts";
-
-/**
- * Maximum time that a retry waits in this process if the broker cannot delay it. The message stays
- * unacknowledged meanwhile, so this must be below the broker's `consumer_timeout`.
- */
-const MAX_LOCAL_DELAY_MS = 30_000;
-
-/** Timeout for publishing a retry's copy after it has waited in this process. */
-const DELAYED_PUBLISH_TIMEOUT_MS = 25_000;
 
 /** Maximum backoff before a refused copy is published again. */
 const MAX_COPY_BACKOFF_MS = 5_000;
@@ -109,8 +99,10 @@ export class Replacements {
   ): Promise<SettleResult> {
     const { handle: arrived, handle: { consumerChannel, message } } = entry;
     const publishReplacement = (deadline: AbortSignal) =>
-      this.#publishOrDelayLocally(settlement, draft, arrived, deadline);
+      this.#publishReplacement(settlement, draft, arrived, deadline);
     const isStillUnsettled = await this.#book.write(entry, draft.place.queue, publishReplacement);
+    const { queue, deadLetters } = draft.place;
+    if (deadLetters) this.#setup.receiving.queues.renewals.recordDeadLetter(queue);
     return isStillUnsettled && consumerChannel.ack(message) ? "settled" : "expired";
   }
 
@@ -150,16 +142,16 @@ export class Replacements {
 
   /**
    * Publishes a replacement. A delayed copy normally waits in a _delay queue_, from which it
-   * expires into its work queue. If the broker cannot delay the copy, it waits in this process
-   * instead, and a stop cuts that wait short.
+   * expires into its work queue. If the broker cannot delay the copy, the outcome is a failure
+   * caused by a `NoDelayError`. The worker then waits, and asks for a copy without a delay.
    */
-  async #publishOrDelayLocally(
+  async #publishReplacement(
     settlement: Settlement,
     draft: Draft,
     arrived: Arrival,
     deadline: AbortSignal,
   ): Promise<readonly PublishOutcome[]> {
-    const { queue, delayMs = 0 } = draft.place;
+    const { delayMs = 0 } = draft.place;
     // A nearly full queue may have no room when the copy is due. Throwing makes the worker keep the
     // message instead. That is not possible after a stop, or while an earlier copy is in flight.
     if (delayMs > 0 && !this.#book.stopped.aborted && !this.#pendingReplacements.has(arrived)) {
@@ -167,16 +159,9 @@ export class Replacements {
       if (refusal !== undefined && !this.#book.stopped.aborted) throw refusal;
     }
     const outcome = await this.#startOrJoinPublish(draft, arrived, deadline);
-    const needsLocalDelay = "error" in outcome && outcome.error.cause instanceof NoDelayError;
-    if (!needsLocalDelay) return [outcome];
-    this.#warnOfLocalDelay(outcome.error.cause as NoDelayError);
-    const { clock } = this.#setup.context;
-    const { signal, end } = firstOf([arrived.consumerChannel.dead, this.#book.stopped]);
-    await sleep(clock, Math.min(delayMs, MAX_LOCAL_DELAY_MS), signal).finally(end);
-    // The local delay may have outlasted `deadline`, so this publish gets its own timeout.
-    const copy = this.#buildPublication({ ...draft, place: { queue } }, arrived);
-    const publishCopy = (deadline: AbortSignal) => this.#publishOnce(copy, arrived, deadline);
-    return [await withTimeout(DELAYED_PUBLISH_TIMEOUT_MS, clock, this.#book.ended, publishCopy)];
+    const cause = "error" in outcome ? outcome.error.cause : undefined;
+    if (cause instanceof NoDelayError) this.#warnOfLocalDelay(cause);
+    return [outcome];
   }
 
   /**
@@ -231,7 +216,7 @@ export class Replacements {
     if (!this.#emittedWarnings.first("delayFallback")) return;
     const message =
       `the broker cannot delay retries for '${this.#book.queue}', so they wait in the ` +
-      `worker instead, for at most ${MAX_LOCAL_DELAY_MS} ms. ${error.message}`;
+      `worker instead, for at most retry.maxLocalDelayMs. ${error.message}`;
     this.#setup.context.emit({ type: "warning", code: "delayFallback", message });
   }
 

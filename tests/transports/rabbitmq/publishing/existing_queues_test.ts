@@ -286,7 +286,7 @@ it("with queues: 'passive', a delayed publish prefers the quorum name, and warns
   );
 });
 
-it("a transport switches to a new quorum delay queue when its cached choice expires after a minute", async (fixture) => {
+it("a transport switches to a new quorum delay queue when its cached choice expires after 20 s", async (fixture) => {
   const { admin, queue } = fixture;
   const plainName = delayQueueOf(queue, 60_000);
   const quorumName = quorumDelayQueueOf(queue, 60_000);

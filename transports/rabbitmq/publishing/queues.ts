@@ -35,6 +35,7 @@ import {
   isMissingQueue,
   replyCodeOf,
 } from "../errors.ts";
+import { brokerVersionOf } from "../internals.ts";
 import { nameProblemOf } from "./names.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { TimedCounter } from "./questions.ts";
@@ -137,6 +138,7 @@ export class Queues {
         ? undefined
         : (queue) =>
           this.#channelBudget.run(() => this.#declareMissing(queue, this.#argumentsFor(true))),
+      isVersion3: () => brokerVersionOf(broker.connection)?.startsWith("3.") === true,
     }, clock);
     broker.watch(() => {
       if (broker.connection !== undefined) return;

@@ -28,6 +28,7 @@ export interface RenewalCalls {
   check(queue: string): Promise<unknown>;
   /** Declares a missing dead-letter queue. Undefined if the options forbid declarations. */
   readonly declareDeadLetterQueue: ((queue: string) => Promise<void>) | undefined;
+  isVersion3(): boolean;
 }
 
 /** Renews queues on one connection. The broker logs every refusal, so none is provoked twice. */
@@ -51,10 +52,10 @@ export class Renewals {
    * Renews a delay queue that a publish is about to use. Resolves once the request is sent, without
    * waiting for the reply, and never rejects.
    *
-   * Only `basic.get` renews a quorum queue. If it returns a message, closing the channel requeues
-   * that message. This counts towards the queue's delivery limit, at which the message becomes due
-   * early. So a queue that has messages is renewed only if its delay is short, and not on its first
-   * use, because there can be any number of short-lived publishers.
+   * Only `basic.get` renews a quorum queue. If it returns a message, the requeue counts towards the
+   * queue's delivery limit, at which the message becomes due early. So a queue that has messages is
+   * renewed only if its delay is short, and not on its first use, because there can be any number
+   * of short-lived publishers.
    *
    * @param messageCount The queue's ready messages, or undefined if it has just been declared.
    */
@@ -69,10 +70,21 @@ export class Renewals {
     const { promise: sent, resolve: markSent } = Promise.withResolvers<void>();
     const renewal = this.#calls.withChannel((channel) => {
       markSent();
-      return channel.get(queue);
+      return this.#getAndRequeue(channel, queue);
     }).catch((error) => this.#recordIfForbidden(queue, error))
       .finally(() => this.#pendingGets.delete(queue));
     await Promise.race([sent, renewal]);
+  }
+
+  /**
+   * RabbitMQ 4 takes a closed channel for a failed delivery, and passes that count on to a quorum
+   * work queue, where the message would look as if it had crashed workers. So it gets a nack. On
+   * RabbitMQ 3, a nack would move the message to the tail, so the channel's close requeues it.
+   */
+  async #getAndRequeue(channel: RabbitChannel, queue: string): Promise<void> {
+    const message = await channel.get(queue);
+    // The flags are `upTo` (false) and `requeue` (true).
+    if (message && !this.#calls.isVersion3()) channel.nack(message, false, true);
   }
 
   /** Renews a dead-letter queue now, and then regularly until `stopped` aborts. Never rejects. */

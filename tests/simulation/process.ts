@@ -17,6 +17,7 @@ import { handle } from "./handler.ts";
 import { CountedAbort } from "../fixtures/counted_abort.ts";
 import { KNOWN_URNS } from "./message.ts";
 import { Publisher } from "./publisher.ts";
+import type { Sender } from "./subscription.ts";
 import { ProcessClock } from "./time.ts";
 import { SimTransport } from "./transport.ts";
 import type { Host, Simulation } from "./simulated_broker.ts";
@@ -31,7 +32,7 @@ export interface Run {
   /** True if the call was given a `forceSignal`. */
   readonly forcible: boolean;
   /** For pushed work, a unique token that its subscriptions also carry. */
-  readonly pushed?: object;
+  readonly pushed?: Sender;
 }
 
 /** A process that publishes, runs a worker, or both. */
@@ -62,6 +63,8 @@ export class Process implements Host {
   unfinished = 0;
   /** The total number of messages that `publishFailed` events reported. */
   failedPublishes = 0;
+  /** The latest failure of a delivery, and the next random number, which determines its wait. */
+  lastFailure: { readonly error?: unknown; random?: number } = {};
   alive = true;
   closed = false;
   /** True until the process is signalled, closed or killed. Until then, finished runs restart. */
@@ -97,7 +100,11 @@ export class Process implements Host {
       ...options,
       ...this.flow?.options,
       clock: this.clock,
-      random: () => chance.next(),
+      random: () => {
+        const random = chance.next();
+        this.lastFailure.random ??= random;
+        return random;
+      },
       onEvent: (event) => this.#recordEvent(event),
     });
     const { handlerTimeoutMs = 1_800_000 } = options;
@@ -180,9 +187,14 @@ export class Process implements Host {
     if (!this.wanted || !this.transport.line.up) return;
     const queue = chance.pick(plan.queues);
     const maxMessages = chance.between(1, 4);
-    const pushed = {};
+    const pushed: Sender = { isLambda: maxMessages % 2 === 0 };
     const promise = this.client.internals.consumeFrom({
-      policy: plan.policy,
+      // As in `features/webhook/messages.ts`, the sender delays a retry.
+      policy: {
+        ...plan.policy,
+        retryDelay: { kind: "native" },
+        defaultBackoff: pushed.isLambda ? "none" : undefined,
+      },
       subscribe: (name, options) => this.transport.subscribe(name, options, pushed),
     }, { queue, maxMessages });
     const call = this.calls.follow(`consumeFrom(${maxMessages})`, promise, null, () => {
@@ -195,7 +207,7 @@ export class Process implements Host {
   }
 
   /** Sets a deadline for the run that got a fatal error from a broker call issued in `step`. */
-  fatal(step: number, pushed: object | undefined): void {
+  fatal(step: number, pushed: Sender | undefined): void {
     for (const run of this.pushes) if (run.pushed === pushed) this.calls.limit(run.call, 1_000);
     if (pushed) return;
     for (const { call, sinceStep } of this.runs) {
@@ -285,5 +297,8 @@ export class Process implements Host {
     const attemptLabel = "messageId" in event ? ` attempt ${event.attempt}` : "";
     this.simulated.log.step(this.name, `event ${event.type}${attemptLabel}`);
     this.flow?.note(event);
+    // This comes last, because `note` may stop the worker, whose requeues also draw random numbers.
+    if (event.type === "failed") this.lastFailure = { error: event.error };
+    if (event.type === "poison" || event.type === "unknown_urn") this.lastFailure = {};
   }
 }

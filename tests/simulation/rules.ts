@@ -10,7 +10,7 @@
  */
 
 import type { Settlement } from "../../transports/kit/transport.ts";
-import { checkDefaultBackoff } from "./backoff_rules.ts";
+import { checkDefaultBackoff, checkStopInBackoff } from "./backoff_rules.ts";
 import type { Delivered, HandlerCall, SettleCall } from "./delivered.ts";
 import { serialOf } from "./message.ts";
 import { checkSettlement } from "./settlement_rules.ts";
@@ -163,6 +163,7 @@ export class Rules {
       if (settlement.kind === "retry") {
         checkDefaultBackoff(subscription, delivered, settlement.delayMs);
       }
+      checkStopInBackoff(subscription, delivered, settlement);
     }
     const call: SettleCall = {
       settlement,

@@ -75,6 +75,9 @@ test(
       ...EVENTS.map((event) => `event ${event}`),
       "default backoff in the worker",
       "default backoff in the broker",
+      "stop requeues a default wait",
+      "stop of a new worker skips a default wait",
+      "stop skips the end of a default wait",
       "retry in place",
       "copy for a refused dead letter",
     ]);
@@ -89,11 +92,13 @@ test(
 );
 
 test(
-  "the flow histories cover every flow-control fault, circuit breaker probes and large batches",
+  "the flow histories cover every flow-control fault, pushed retries, circuit breaker probes and large batches",
   async () => {
     const unseenLabels = new Set([
       ...FLOW_FAULTS.map((fault) => `fault ${fault}`),
       ...FLOW_EVENTS.map((event) => `event ${event}`),
+      "retry through a webhook",
+      "retry through Lambda",
       "flow probe",
       "flow batch above the concurrency",
     ]);

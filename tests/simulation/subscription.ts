@@ -25,6 +25,12 @@ import type { Host } from "./simulated_broker.ts";
 /** The worker must wait at least this long after a failed receive. */
 const MIN_BACKOFF_MS = 50;
 
+/** The sender of one call's pushed messages. Each call has its own, which identifies its worker. */
+export interface Sender {
+  /** True for Lambda, which has a backoff of its own, and false for a webhook. */
+  readonly isLambda: boolean;
+}
+
 /** Delivers the messages of one queue over one connection. */
 export class SimSubscription implements Subscription, Owner {
   readonly maxConcurrentReceives: number;
@@ -35,7 +41,7 @@ export class SimSubscription implements Subscription, Owner {
   readonly cumulative: boolean | undefined;
   readonly lookAhead: number | undefined;
   /** Identifies the worker if it handles pushed (webhook) messages. Otherwise undefined. */
-  readonly pushed: object | undefined;
+  readonly pushed: Sender | undefined;
   readonly host: Host;
   readonly transport: SimTransport;
   readonly queue: string;
@@ -59,7 +65,7 @@ export class SimSubscription implements Subscription, Owner {
     transport: SimTransport,
     queue: string,
     options: SubscribeOptions,
-    pushed: object | undefined,
+    pushed: Sender | undefined,
   ) {
     const flowPlan = host.flow && host.simulated.plan.flow;
     this.cumulative = flowPlan?.cumulative;

@@ -21,7 +21,7 @@ import type { Delivered } from "./delivered.ts";
 import { Line } from "./line.ts";
 import { publish } from "./publish.ts";
 import { Rules } from "./rules.ts";
-import { SimSubscription } from "./subscription.ts";
+import { type Sender, SimSubscription } from "./subscription.ts";
 import type { Host } from "./simulated_broker.ts";
 
 /** The transport of one simulated process. */
@@ -97,7 +97,7 @@ export class SimTransport implements Transport {
   }
 
   /** @param pushed Identifies the worker if it handles pushed (webhook) messages. */
-  subscribe(queue: string, options: SubscribeOptions, pushed?: object): Promise<Subscription> {
+  subscribe(queue: string, options: SubscribeOptions, pushed?: Sender): Promise<Subscription> {
     const { faults, time } = this.#host.simulated;
     const calledInStep = time.steps;
     this.rules.called("subscribe");

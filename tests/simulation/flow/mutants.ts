@@ -160,4 +160,20 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
     instead: `errors.get(arrival)`,
     seed: 19,
   },
+  {
+    name: "a webhook asks for a retry without the default backoff",
+    file: "runtime/delivery/worker_defaults.ts",
+    symbol: "usesDefaultBackoff",
+    text: `if (mode.isPushed) return true;`,
+    instead: ``,
+    seed: 224,
+  },
+  {
+    name: "Lambda gets the default backoff on top of its own",
+    file: "runtime/delivery/worker_defaults.ts",
+    symbol: "usesDefaultBackoff",
+    text: `policy.defaultBackoff === "none"`,
+    instead: `policy.defaultBackoff === "none" && !mode.isPushed`,
+    seed: 68,
+  },
 ];

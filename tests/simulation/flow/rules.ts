@@ -187,10 +187,12 @@ export function checkIdleWorker(
   if (state !== "working" || limits.length > 0 || allDeliveries.some((entry) => entry.isSuspect)) {
     return;
   }
-  // The last attempt of a suspect runs alone in the client, even if it is from another queue.
-  if (process.transport.subscriptions.flatMap(activeDeliveries).some((entry) => entry.isSuspect)) {
-    return;
-  }
+  // The last attempt of a suspect runs alone in the client, even if it is from another queue. Its
+  // turn lasts until the broker has answered its settle.
+  const hasTurn = (entry: Delivered): boolean =>
+    entry.isSuspect && (entry.isActive(time.nowMs) ||
+      (entry.handler !== null && entry.settles.at(-1)?.answer === "none"));
+  if (process.transport.subscriptions.some(({ delivered }) => delivered.some(hasTurn))) return;
   if (
     subscription.workerSubscriptions.some((sub) =>
       sub.options.receiving.aborted && sub.receives.size > 0

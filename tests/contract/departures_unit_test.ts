@@ -39,6 +39,8 @@ interface Situation {
   /** The number of the attempt, of three. */
   readonly attempt?: number;
   readonly options?: BabelQueueOptions;
+  /** The random number for jitter. The default, 1, gives the longest default waits. */
+  readonly random?: number;
   /** Empty for `run()`. */
   readonly worker?: Pick<WorkerOptions, "untilEmpty" | "pushed">;
 }
@@ -48,7 +50,8 @@ function decisionOn(broker: string, situation: Situation = {}): Decision {
   const policy = POLICIES[broker]!;
   const mode = modeOf(worker as WorkerOptions);
   const workerOptions = withWorkerDefaults(resolveOptions(options), policy, mode);
-  return decide(outcome, subjectWith({ reconciled: attempt - 1 }), policy, workerOptions);
+  const subject = subjectWith({ reconciled: attempt - 1, random: situation.random ?? 1 });
+  return decide(outcome, subject, policy, workerOptions);
 }
 
 function cellOn(broker: string, situation: Situation = {}): string {
@@ -113,8 +116,20 @@ test("onUnknownUrn 'dead_letter' leaves a message with its sender if it was push
   );
 });
 
-test("maxMs caps the default backoff (C159)", () => {
-  assert.deepEqual(waitsOn("sqs", { options: { retry: { maxMs: 5_000 } } }), [1_000, 5_000]);
+test("the default waits are spread over 0.5 to 1 s and 27 to 30 s (C159)", () => {
+  assert.deepEqual(waitsOn("sqs", { random: 0 }), [500, 27_000]);
+  assert.deepEqual(waitsOn("sqs", { random: 0.5 }), [750, 28_500]);
+});
+
+test("full jitter spreads a default wait over its whole length (C159)", () => {
+  const options = { retry: { jitter: "full" } } as const;
+  assert.deepEqual(waitsOn("sqs", { options, random: 0.5 }), [500, 15_000]);
+});
+
+test("maxMs caps the default backoff after its jitter (C159)", () => {
+  const options = { retry: { maxMs: 5_000 } };
+  assert.deepEqual(waitsOn("sqs", { options }), [1_000, 5_000]);
+  assert.deepEqual(waitsOn("sqs", { options, random: 0 }), [500, 5_000]);
 });
 
 test("consume() has no default backoff, except on Kafka without tiers (C159, K25)", () => {

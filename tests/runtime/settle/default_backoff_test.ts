@@ -2,7 +2,7 @@
  * Tests what happens to a failing message with neither `retry.baseMs` nor `deadLetter`
  * (`runtime/delivery/worker_defaults.ts`, `runtime/api/retry.ts`).
  *
- * The _default backoff_ is 1 s after the first attempt, and 30 s after each later one.
+ * The _default backoff_ is up to 1 s after the first attempt, and up to 30 s after each later one.
  *
  * @module
  * @level unit
@@ -19,7 +19,7 @@ import { advanceUntilSettled, envelope, URN, withClient } from "../../fixtures/c
 import { test } from "../../fixtures/harness.ts";
 import { ScriptedTransport } from "../scripted.ts";
 import * as brokers from "../traits/brokers.ts";
-import { keyed, ONE_KEY, withBroker } from "../traits/fixture.ts";
+import { keyed, LONGEST_WAITS, ONE_KEY, withBroker } from "../traits/fixture.ts";
 import type { Given, SimulatedBroker, Traits } from "../traits/simulated_broker.ts";
 
 const { KAFKA, PULSAR, RABBITMQ, REDIS, SERVICE_BUS, SERVICE_BUS_SESSIONS, SQS } = brokers;
@@ -52,7 +52,7 @@ function retryWaits({ settled }: SimulatedBroker) {
 
 for (const [name, traits] of Object.entries({ RABBITMQ, SQS, PULSAR })) {
   test(`${name}: the broker delays the first retry by 1 s, and each later one by 30 s`, () =>
-    withBroker(traits, { maxAttempts: 9 }, async ({ broker, clock, start }) => {
+    withBroker(traits, { ...LONGEST_WAITS, maxAttempts: 9 }, async ({ broker, clock, start }) => {
       broker.put([afterAttempts(0), afterAttempts(1), afterAttempts(2)]);
       await start(fail);
       await clock.advance(1_000);
@@ -73,16 +73,20 @@ const LOCAL_WAITS = [
 
 for (const { name, traits, options } of LOCAL_WAITS) {
   test(`${name}: the default backoff is spent in the worker`, () =>
-    withBroker(traits, options, async ({ broker, clock, start, warnings }) => {
-      broker.put([afterAttempts(0), afterAttempts(1)]);
-      await start(fail);
-      await clock.advance(30_000);
-      assert.deepEqual(retryWaits(broker), [
-        { inWorkerMs: 1_000, atBrokerMs: 0 },
-        { inWorkerMs: 30_000, atBrokerMs: 0 },
-      ]);
-      assert.deepEqual(warnings(), []);
-    }));
+    withBroker(
+      traits,
+      { ...LONGEST_WAITS, ...options },
+      async ({ broker, clock, start, warnings }) => {
+        broker.put([afterAttempts(0), afterAttempts(1)]);
+        await start(fail);
+        await clock.advance(30_000);
+        assert.deepEqual(retryWaits(broker), [
+          { inWorkerMs: 1_000, atBrokerMs: 0 },
+          { inWorkerMs: 30_000, atBrokerMs: 0 },
+        ]);
+        assert.deepEqual(warnings(), []);
+      },
+    ));
 }
 
 test("Artemis: a backoff that the user has set is spent at the broker", () =>
@@ -112,7 +116,7 @@ for (const { retry, waitMs } of SECOND_WAITS) {
 }
 
 test("a message without a handler waits for the default backoff too", () =>
-  withBroker(RABBITMQ, {}, async ({ bq, broker, start }) => {
+  withBroker(RABBITMQ, LONGEST_WAITS, async ({ bq, broker, start }) => {
     bq.handle("urn:babel:orders:refunded", () => {});
     broker.put([afterAttempts(1)]);
     await start();
@@ -147,7 +151,7 @@ test("run() on memory() makes all three attempts without a wait, and keeps a dea
   }));
 
 const STOPS = [
-  { what: "the default backoff without a warning", handler: fail, expected: [] },
+  { what: "the first default wait without a warning", handler: fail, expected: [] },
   {
     what: "a delay that the handler asked for, and warns",
     handler: () => Promise.reject(new RetryAfterError(1_000)),
@@ -175,6 +179,69 @@ test("a handler that fails during a stop is retried without a wait or a warning"
     assert.deepEqual(warnings(), []);
   }));
 
+test("messages that fail together get different default waits", () =>
+  withBroker(SQS, { concurrency: 10 }, async ({ broker, start }) => {
+    broker.put(10);
+    await start(fail);
+    const waitsMs = retryWaits(broker).map(({ atBrokerMs }) => atBrokerMs);
+    assert.equal(new Set(waitsMs).size, 10);
+    assert.ok(waitsMs.every((ms) => ms >= 500 && ms <= 1_000), `the waits were ${waitsMs}`);
+  }));
+
+const UNCOUNTED_REQUEUE = { kind: "return", unstarted: true };
+
+for (
+  const { name, traits, requeue } of [
+    { name: "Redis", traits: REDIS, requeue: UNCOUNTED_REQUEUE },
+    { name: "Artemis", traits: ARTEMIS, requeue: UNCOUNTED_REQUEUE },
+    { name: "Service Bus", traits: SERVICE_BUS, requeue: UNCOUNTED_REQUEUE },
+    { name: "Pulsar's Failover", traits: PULSAR_FAILOVER, requeue: { kind: "leave" } },
+  ]
+) {
+  test(`${name}: stop() requeues a message unchanged instead of skipping its default wait`, () =>
+    withBroker(traits, LONGEST_WAITS, async ({ bq, broker, clock, seen, start, warnings }) => {
+      await start(fail);
+      await clock.advance(30_000);
+      broker.put([afterAttempts(1)]);
+      await clock.advance(3_000);
+      await advanceUntilSettled(bq.stop(), clock);
+      assert.deepEqual(broker.settled.map(({ settlement }) => settlement), [requeue]);
+      assert.equal(seen.of("returned").length, 1);
+      assert.deepEqual(warnings(), []);
+    }));
+}
+
+// The worker has run for `ageMs` when the message arrives, and stops `waitedMs` into a wait of 30 s.
+for (
+  const { ageMs, waitedMs, retry = {}, kind } of [
+    { ageMs: 20_000, waitedMs: 10_000, kind: "return" },
+    { ageMs: 19_999, waitedMs: 10_000, kind: "retry" },
+    { ageMs: 60_000, waitedMs: 28_999, kind: "return" },
+    { ageMs: 60_000, waitedMs: 29_000, kind: "retry" },
+    { ageMs: 60_000, waitedMs: 10_000, retry: { baseMs: 30_000 }, kind: "retry" },
+  ]
+) {
+  test(`with ${JSON.stringify({ ageMs, waitedMs, retry })}, stop() settles with '${kind}'`, () =>
+    withBroker(REDIS, { ...LONGEST_WAITS, retry }, async ({ bq, broker, clock, start }) => {
+      await start(fail);
+      await clock.advance(ageMs);
+      broker.put([afterAttempts(1)]);
+      await clock.advance(waitedMs);
+      await advanceUntilSettled(bq.stop(), clock);
+      assert.deepEqual(broker.settled.map(({ settlement }) => settlement.kind), [kind]);
+    }));
+}
+
+test("a second attempt that fails during a stop is requeued unchanged", () =>
+  withBroker(REDIS, {}, async ({ bq, broker, clock, start }) => {
+    await start(() => clock.sleep(100).then(fail));
+    await clock.advance(30_000);
+    broker.put([afterAttempts(1)]);
+    await clock.advance(0);
+    await advanceUntilSettled(bq.stop(), clock);
+    assert.deepEqual(broker.settled.map(({ settlement }) => settlement), [UNCOUNTED_REQUEUE]);
+  }));
+
 const KEY_WAITS = [
   { name: "Redis with perKey", traits: REDIS, options: { concurrency: ONE_KEY }, isFreed: true },
   { name: "Pulsar's Failover", traits: PULSAR_FAILOVER, options: {}, isFreed: true },
@@ -189,7 +256,7 @@ const KEY_WAITS = [
 
 for (const { name, traits, options, isFreed } of KEY_WAITS) {
   test(`${name}: a retry that waits in the worker ${isFreed ? "frees" : "holds"} its key`, () =>
-    withBroker(traits, { concurrency: 2, ...options }, async (fixture) => {
+    withBroker(traits, { ...LONGEST_WAITS, concurrency: 2, ...options }, async (fixture) => {
       const { broker, clock, start, started } = fixture;
       broker.put(traits === REDIS ? 2 : keyed("aa"));
       await start(failFirstMessage);
@@ -229,6 +296,15 @@ for (const { name, traits, options, kind } of LAST_ATTEMPTS) {
 /** On their last attempt: a message whose handler fails, one without a handler, and poison. */
 const PUSHED = [envelope({}), envelope({ job: '"urn:babel:orders:refunded"' }), "not JSON"]
   .map((body) => ({ body, attempt: 3 }));
+
+test("a pushed message's result asks its sender to wait for the default backoff", () =>
+  withClient(LONGEST_WAITS, async ({ bq }) => {
+    const messages = [1, 2].map((attempt) => ({ body: envelope({}), attempt }));
+    assert.deepEqual(await receiveMessages(bq.handle(URN, fail), messages), [
+      { status: "retry", delayMs: 1_000 },
+      { status: "retry", delayMs: 30_000 },
+    ]);
+  }));
 
 const PUSHED_OPTIONS: readonly BabelQueueOptions[] = [
   {},

@@ -2,7 +2,7 @@
  * Tests the attempts that a worker runs itself, on Kafka without retry tiers
  * (`runtime/settle/in_place_retries.ts`). All messages are in one partition.
  *
- * The default backoff is 1 s, and then 30 s, so the attempts run at 0 s, 1 s and 31 s.
+ * At its longest, the default backoff is 1 s, and then 30 s, so the attempts run at 0 s, 1 s and 31 s.
  *
  * @module
  * @level unit
@@ -17,7 +17,7 @@ import { text } from "../../fixtures/bytes.ts";
 import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { KAFKA_WITHOUT_TIERS as KAFKA } from "../traits/brokers.ts";
-import { type BrokerFixture, keyed, withBroker } from "../traits/fixture.ts";
+import { type BrokerFixture, keyed, LONGEST_WAITS, withBroker } from "../traits/fixture.ts";
 import { SimulatedBroker } from "../traits/simulated_broker.ts";
 
 function failFirstMessage(n: number): void {
@@ -29,7 +29,7 @@ function settlementsOf({ settled }: SimulatedBroker) {
 }
 
 test("a failing record runs three times in order, and then becomes a dead letter", () =>
-  withBroker(KAFKA, { concurrency: 2 }, async (fixture) => {
+  withBroker(KAFKA, { ...LONGEST_WAITS, concurrency: 2 }, async (fixture) => {
     const { broker, clock, seen, start, started, warnings } = fixture;
     broker.put(keyed("aa"));
     await start(failFirstMessage);
@@ -48,7 +48,7 @@ test("a failing record runs three times in order, and then becomes a dead letter
   }));
 
 test("a record of another partition runs while a retry waits", () =>
-  withBroker(KAFKA, {}, async ({ broker, start, started }) => {
+  withBroker(KAFKA, LONGEST_WAITS, async ({ broker, start, started }) => {
     broker.put(keyed("ab"));
     await start(failFirstMessage);
     assert.deepEqual(started, [0, 1]);
@@ -62,7 +62,7 @@ test("with a baseMs of 0, the attempts need no timer", () =>
   }));
 
 test("a RetryAfterError sets the wait, without a warning about tiers", () =>
-  withBroker(KAFKA, {}, async ({ broker, clock, start, warnings }) => {
+  withBroker(KAFKA, LONGEST_WAITS, async ({ broker, clock, start, warnings }) => {
     broker.put(keyed("a"));
     await start(() => Promise.reject(new RetryAfterError(7_000)));
     await clock.advance(20_000);
@@ -71,7 +71,7 @@ test("a RetryAfterError sets the wait, without a warning about tiers", () =>
   }));
 
 test("a deferral waits in place, and keeps the count of earlier attempts", () =>
-  withBroker(KAFKA, {}, async ({ bq, broker, clock, start }) => {
+  withBroker(KAFKA, LONGEST_WAITS, async ({ bq, broker, clock, start }) => {
     const runs: { attempt: number; atMs: number }[] = [];
     bq.handle(URN, (_, { attempt }) => {
       runs.push({ attempt, atMs: clock.elapsed() });
@@ -96,7 +96,7 @@ const INTERRUPTIONS: Record<string, (fixture: BrokerFixture) => unknown> = {
 
 for (const [what, interrupt] of Object.entries(INTERRUPTIONS)) {
   test(`${what} immediately requeues a record that waits for its next attempt`, () =>
-    withBroker(KAFKA, {}, async (fixture) => {
+    withBroker(KAFKA, LONGEST_WAITS, async (fixture) => {
       const { broker, clock, start, warnings } = fixture;
       broker.put(keyed("a"));
       await start(failFirstMessage);
@@ -109,7 +109,7 @@ for (const [what, interrupt] of Object.entries(INTERRUPTIONS)) {
 }
 
 test("a record that fails during a stop is requeued without a wait", () =>
-  withBroker(KAFKA, {}, async ({ bq, broker, clock, start }) => {
+  withBroker(KAFKA, LONGEST_WAITS, async ({ bq, broker, clock, start }) => {
     broker.put(keyed("a"));
     await start((n) => clock.sleep(100).then(() => failFirstMessage(n)));
     await advanceUntilSettled(bq.stop(), clock);
@@ -117,7 +117,7 @@ test("a record that fails during a stop is requeued without a wait", () =>
   }));
 
 test("consume() waits too, and finishes the attempts that it has begun", () =>
-  withBroker(KAFKA, {}, async ({ bq, broker, clock }) => {
+  withBroker(KAFKA, LONGEST_WAITS, async ({ bq, broker, clock }) => {
     bq.handle(URN, () => failFirstMessage(0));
     broker.put(keyed("a"));
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
@@ -128,7 +128,7 @@ for (
   const { when, handlerMs } of [{ when: "before", handlerMs: 0 }, { when: "after", handlerMs: 100 }]
 ) {
   test(`consume() requeues a record that is deferred ${when} the topic is found empty`, () =>
-    withBroker(KAFKA, { concurrency: 2 }, async ({ bq, broker, clock }) => {
+    withBroker(KAFKA, { ...LONGEST_WAITS, concurrency: 2 }, async ({ bq, broker, clock }) => {
       bq.handle(URN, async () => {
         if (handlerMs > 0) await clock.sleep(handlerMs);
         throw new DeferError(5_000);
@@ -158,7 +158,7 @@ test("with a companion, consume() does not wait before a retry", () =>
   }));
 
 test("consume() stops at maxMessages although a deferred record blocks later ones", () =>
-  withBroker(KAFKA, {}, async ({ bq, broker, clock }) => {
+  withBroker(KAFKA, LONGEST_WAITS, async ({ bq, broker, clock }) => {
     bq.handle(URN, () => Promise.reject(new DeferError(5_000)));
     broker.put(keyed("aaa"));
     let hasReturned = false;

@@ -21,7 +21,7 @@ import { MAX_WAITING_BYTES } from "./memory.ts";
 
 /** The longest wait without a reason (an _excuse_). Exceeds `baseMs` and the poll timeout. */
 const MAX_WAIT_MS = 12_000;
-/** The default backoff after a message's second failure, and after each later one. */
+/** The longest default backoff after a message's second failure, and after each later one. */
 const LATER_DEFAULT_WAIT_MS = 30_000;
 /** A limit counts as exhausted if half of it was used within its last period plus this time. */
 const LIMIT_SLACK_MS = 2_000;

@@ -1,11 +1,13 @@
 /**
  * Runs the trial of a client that has no options at all. The handler's dependency is down for a
- * while, and the default backoff must carry every message through that outage.
+ * while, and the default backoff must carry every message through that outage, even if a deploy
+ * replaces the worker.
  *
  * @module
  */
 
 import assert from "node:assert/strict";
+import { setTimeout as sleep } from "node:timers/promises";
 import { BabelQueue } from "@bq/core";
 import type { Transport } from "@bq/core/transport";
 import type { RunningBroker } from "../fixtures/brokers/mod.ts";
@@ -16,14 +18,21 @@ import { transportOf } from "./transports.ts";
 import type { SetUpName } from "./trial.ts";
 
 const MESSAGE_COUNT = 10;
-/** The three attempts take 31 s. The rest is a margin for a busy machine. */
+/** The longest default wait. Only a worker that is this old keeps such a wait at its stop. */
+const LONGEST_WAIT_MS = 30_000;
+/** The three attempts take up to 31 s. The rest is a margin for a busy machine. */
 const RECOVERY_TIMEOUT_MS = 180_000;
 
-/** Asserts that an outage of `outageMs`, which begins with the first handler call, loses nothing. */
+/**
+ * Asserts that an outage of `outageMs`, which begins with the first handler call, loses nothing.
+ *
+ * @param deploys True to replace the worker once a message has failed twice.
+ */
 export async function assertSurvivesOutage(
   setUpName: SetUpName,
   broker: RunningBroker,
   outageMs: number,
+  deploys: boolean = false,
 ): Promise<void> {
   const setUp = SET_UP_BY_NAME[setUpName];
   const queue = `ledger-${crypto.randomUUID()}${setUp.suffix ?? ""}`;
@@ -33,18 +42,36 @@ export async function assertSurvivesOutage(
     queue,
   };
   await setUp.create?.(place);
-  const bq = new BabelQueue(await defaultTransportOf(place));
   const serials = Array.from({ length: MESSAGE_COUNT }, (_, n) => n);
   const handled: number[] = [];
   let downUntilMs: number | undefined;
-  bq.handle(URNS[0], ({ n }) => {
-    const nowMs = performance.now();
-    downUntilMs ??= nowMs + outageMs;
-    if (nowMs < downUntilMs) throw new Error("the database is down");
-    handled.push(n as number);
-  });
-  try {
+  let hasFailedTwice = false;
+  const createClient = async (): Promise<BabelQueue> =>
+    new BabelQueue(await defaultTransportOf(place)).handle(URNS[0], ({ n }, { attempt }) => {
+      const nowMs = performance.now();
+      downUntilMs ??= nowMs + outageMs;
+      if (nowMs >= downUntilMs) return void handled.push(n as number);
+      hasFailedTwice ||= attempt === 2;
+      throw new Error("the database is down");
+    });
+  let bq = await createClient();
+  const publishAll = async (): Promise<void> => {
     for (const n of serials) await bq.publish(URNS[0], { n }, { queue });
+  };
+  try {
+    if (deploys) {
+      const running = bq.run({ queues: [queue] });
+      await sleep(LONGEST_WAIT_MS);
+      await publishAll();
+      await Promise.race([
+        running,
+        eventually(() => hasFailedTwice, { timeoutMs: RECOVERY_TIMEOUT_MS }),
+      ]);
+      await bq.close();
+      bq = await createClient();
+    } else {
+      await publishAll();
+    }
 
     await Promise.race([
       bq.run({ queues: [queue] }),

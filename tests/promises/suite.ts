@@ -34,9 +34,11 @@ import {
 
 const SEED = Number(environment("BQ_LEDGER_SEED") ?? 1);
 const TIMEOUT_MS = 420_000;
+/** Longer than a deploy takes, and shorter than the default backoff. */
+const DEPLOY_OUTAGE_MS = 20_000;
 
 /** The short run's outage ends before the second attempt, which spares it the 30 s backoff. */
-const OUTAGE_MS = IS_SHORT_RUN ? 800 : 20_000;
+const OUTAGE_MS = IS_SHORT_RUN ? 400 : 20_000;
 
 /** The features with which the window's size depends only on the speed of the handlers. */
 const PREFETCHING_FEATURES: readonly Trial["feature"][] = ["plain", "retries with delays"];
@@ -80,6 +82,13 @@ export async function ledgerTests(
     () => assertSurvivesOutage(setUp, broker(), OUTAGE_MS),
     { ignore, timeoutMs: TIMEOUT_MS, sanitize: false },
   );
+  if (!IS_SHORT_RUN) {
+    test(
+      `with no options, a deploy during an outage of ${DEPLOY_OUTAGE_MS} ms dead-letters nothing: ${setUp}`,
+      () => assertSurvivesOutage(setUp, broker(), DEPLOY_OUTAGE_MS, true),
+      { ignore, timeoutMs: TIMEOUT_MS, sanitize: false },
+    );
+  }
   const companionTrials = {
     "jobs reach the right final states": runJobsTrial,
     ...(SET_UP_BY_NAME[setUp].order !== "key" && { "a fair queue loses nothing": runFairTrial }),

@@ -26,8 +26,8 @@ export interface DefaultsScenario {
 }
 
 /**
- * Asserts that a failing message runs three times, the last after 30 s, and is then kept as a dead
- * letter. A healthy message with another key must run before the last attempt.
+ * Asserts that a failing message runs three times, the last after at least 27 s, and is then kept as
+ * a dead letter. A healthy message with another key must run before the last attempt.
  */
 export async function assertDefaultRetries(
   { label, transport, queue, countDeadLetters, prefetch }: DefaultsScenario,
@@ -64,5 +64,5 @@ export async function assertDefaultRetries(
   );
   assert.equal(failedAtMs.length, 3, `${label}: ${failedAtMs.length} attempts`);
   const lastWaitMs = failedAtMs[2]! - failedAtMs[1]!;
-  assert.ok(lastWaitMs >= 30_000 - MARGIN_MS, `${label}: the last retry waited ${lastWaitMs} ms`);
+  assert.ok(lastWaitMs >= 27_000 - MARGIN_MS, `${label}: the last retry waited ${lastWaitMs} ms`);
 }

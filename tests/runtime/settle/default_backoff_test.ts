@@ -15,11 +15,17 @@ import { memoryCompanion } from "@bq/core/companion";
 import { receiveMessages } from "@bq/core/webhook";
 import { artemisPolicy } from "../../../transports/artemis/policy.ts";
 import { pulsarPolicy } from "../../../transports/pulsar/policy.ts";
-import { advanceUntilSettled, envelope, URN, withClient } from "../../fixtures/client.ts";
+import {
+  advanceUntilSettled,
+  envelope,
+  LONGEST_WAITS,
+  URN,
+  withClient,
+} from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { ScriptedTransport } from "../scripted.ts";
 import * as brokers from "../traits/brokers.ts";
-import { keyed, LONGEST_WAITS, ONE_KEY, withBroker } from "../traits/fixture.ts";
+import { keyed, ONE_KEY, withBroker } from "../traits/fixture.ts";
 import type { Given, SimulatedBroker, Traits } from "../traits/simulated_broker.ts";
 
 const { KAFKA, PULSAR, RABBITMQ, REDIS, SERVICE_BUS, SERVICE_BUS_SESSIONS, SQS } = brokers;

@@ -14,10 +14,10 @@ import { DeferError, memory, RetryAfterError } from "@bq/core";
 import { memoryCompanion } from "@bq/core/companion";
 import { drain } from "@bq/core/testing";
 import { text } from "../../fixtures/bytes.ts";
-import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, LONGEST_WAITS, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { KAFKA_WITHOUT_TIERS as KAFKA } from "../traits/brokers.ts";
-import { type BrokerFixture, keyed, LONGEST_WAITS, withBroker } from "../traits/fixture.ts";
+import { type BrokerFixture, keyed, withBroker } from "../traits/fixture.ts";
 import { SimulatedBroker } from "../traits/simulated_broker.ts";
 
 function failFirstMessage(n: number): void {

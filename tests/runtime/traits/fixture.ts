@@ -24,9 +24,6 @@ export interface BrokerFixture extends Omit<ClientFixture, "transport"> {
 /** A `concurrency` that runs messages one at a time, while a free slot keeps a receive pending. */
 export const ONE_KEY = { max: 2, perKey: 1, key: (): string => "one" };
 
-/** Options under which the default backoff is always at its longest: 1 s, and then 30 s. */
-export const LONGEST_WAITS = { random: (): number => 1 - Number.EPSILON };
-
 /** Returns a message for each letter, which is its key and its ordering unit. */
 export function keyed(keys: string): Given[] {
   return [...keys].map((key) => ({ key, orderingUnit: key }));

@@ -11,6 +11,7 @@ import { type BabelQueueOptions, NonRetriableError } from "@bq/core";
 import { memoryCompanion } from "@bq/core/companion";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
+import { LONGEST_WAITS } from "../../fixtures/client.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withFixture } from "./fixture.ts";
 
@@ -31,7 +32,7 @@ for (const { what, options } of CLIENTS) {
       withFixture(broker().url, async (fixture) => {
         await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY });
         await fixture.forbidSending();
-        const { bq, seen } = fixture.client(options());
+        const { bq, seen } = fixture.client({ ...LONGEST_WAITS, ...options() });
         bq.handle(SAMPLE_URN, (_, { attempt }) => {
           throw attempt === 1 ? new Error("fails") : new NonRetriableError("gives up");
         });

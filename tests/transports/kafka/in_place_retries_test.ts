@@ -13,6 +13,7 @@ import { type BabelQueue, DeferError, NonRetriableError } from "@bq/core";
 import type { KafkaOptions } from "@bq/kafka";
 import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
+import { LONGEST_WAITS } from "../../fixtures/client.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { CLIENTS, type GroupFixture, withGroupFixture } from "./group_fixture.ts";
 
@@ -53,7 +54,7 @@ for (const [name, clientOf] of Object.entries(CLIENTS)) {
   it(
     "with no options, a retry waits 1 s in place, and a final failure is kept",
     async (group, queue) => {
-      const { bq, seen } = group.clientOn(transportOf(group), { queue });
+      const { bq, seen } = group.clientOn(transportOf(group), { ...LONGEST_WAITS, queue });
       const runs: string[] = [];
       bq.handle(SAMPLE_URN, ({ n }, { attempt }) => {
         runs.push(`${n}.${attempt}`);

@@ -8,6 +8,7 @@
 import assert from "node:assert/strict";
 import { NonRetriableError } from "@bq/core";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
+import { LONGEST_WAITS } from "../../../fixtures/client.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import { failSending } from "../peer.ts";
 import { it } from "../shared_broker.ts";
@@ -17,7 +18,7 @@ const bodyWithId = (id: number): string => SAMPLE_BODY.replace('"id":7', `"id":$
 
 it("with no options, the broker delays a retry by 1 s and then 30 s, and poison is kept", async (fixture) => {
   await fixture.createSubscription();
-  const { bq, seen } = fixture.client();
+  const { bq, seen } = fixture.client(LONGEST_WAITS);
   bq.handle(SAMPLE_URN, () => Promise.reject(new Error("fails")));
   await fixture.send("not JSON");
   await fixture.send(SAMPLE_BODY);

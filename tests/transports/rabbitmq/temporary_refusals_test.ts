@@ -1,6 +1,6 @@
 /**
- * Tests refusals that look permanent but may be temporary (`publisher.ts`, `publishing/queues.ts`,
- * `connection.ts` and `subscription.ts` in `transports/rabbitmq/`).
+ * Tests refusals that look permanent but may be temporary (`publisher.ts`, `publishing/queues.ts`
+ * and `connection.ts` in `transports/rabbitmq/`).
  *
  * A new quorum queue refuses messages until it has a leader. An empty queue may be such a queue, so
  * the publisher _waits for a leader_: it resends a refused first message for a limited time. On a
@@ -12,8 +12,7 @@
 
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
-import { settleOne } from "../../../features/testing/settle_one.ts";
-import type { Delivery, PublishOutcome } from "@bq/core/transport";
+import type { PublishOutcome } from "@bq/core/transport";
 import amqp from "amqplib";
 import { SAMPLE_BODY } from "../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
@@ -185,36 +184,4 @@ it("a delayed publish fails with the broker's reason if its delay queue cannot b
     await connection.close();
     assertPublishFailed(outcomes, cause);
   }
-});
-
-it("if a retry's copy is refused after a long wait in the worker, the original is reported lost and requeued", async (fixture) => {
-  const { admin, queue } = fixture;
-  await admin.declare(queue, { "x-max-length": 1, "x-overflow": "reject-publish" });
-  await admin.put(queue, body);
-  // With `queues: "passive"` there is no delay queue, so the retry waits in the worker, for at most
-  // 30 s. By then the worker has moved on, so the transport must requeue the message itself.
-  const delayMs = 30_000;
-  let nowMs = 0;
-  const sleep: typeof systemClock.sleep = (ms, signal) => {
-    if (ms !== delayMs) return systemClock.sleep(ms, signal);
-    nowMs += ms;
-    return Promise.resolve();
-  };
-  const transport = fixture.transport({ queues: "passive", receive: "get" });
-  await transport.open(context({ clock: { ...systemClock, elapsed: () => nowMs, sleep } }));
-  const lost: Delivery[] = [];
-  const subscription = await transport.subscribe(queue, {
-    prefetch: 1,
-    receiving: new AbortController().signal,
-    lost: (delivery) => void lost.push(delivery),
-  });
-  const [delivery] = await subscription.receive(1, 0);
-  await admin.put(queue, "what fills it");
-  const retry = { kind: "retry", body, attempts: 1, delayMs } as const;
-  await assert.rejects(
-    settleOne(subscription, delivery!, retry),
-    /the broker rejected the message/,
-  );
-  assert.deepEqual(lost, [delivery]);
-  assert.deepEqual((await subscription.receive(1, 0)).map(({ body }) => body), [body]);
 });

@@ -61,6 +61,9 @@ const MAX_SKIPPED_WAIT_MS = 1_000;
  */
 const STOP_SLICE_BYTES = 2 ** 20;
 
+/** After this time, a stop settles all the rest together, so that a slow broker cannot prolong it. */
+const MAX_SLICING_MS = 2_000;
+
 /** The delivery manager, as its settler sees it. */
 export interface SettlerOwner {
   /** `free` is the number of messages that the worker may receive now. */
@@ -164,6 +167,9 @@ export class Settler implements SettleListener {
    * @param maxBytes The size of this slice. `send` ends the next one when all have been answered.
    */
   endLocalDelays(maxBytes: number = STOP_SLICE_BYTES): void {
+    if (!this.isShuttingDown && this.#localDelays.size > 0) {
+      this.#env.deadlines.add(MAX_SLICING_MS, () => this.endLocalDelays(Infinity));
+    }
     this.isShuttingDown = true;
     let bytes = 0;
     for (const active of this.#localDelays.keys()) {
@@ -229,8 +235,11 @@ export class Settler implements SettleListener {
     if (!repeatsAttempt) return this.#beginSettling(active, settlement, cause);
     const { settlement: requeue } = decideDelivery(active, { kind: "shutdown" }, this.#env);
     // Pulsar takes the message back when the subscription closes. With "shutdown", that would warn.
-    if (requeue.kind === "leave") this.#beginSettling(active, requeue, "surplus");
-    else this.#beginSettling(active, UNCOUNTED_REQUEUE, "shutdown");
+    if (requeue.kind === "leave") return this.#beginSettling(active, requeue, "surplus");
+    // Service Bus would count a plain requeue as an attempt. Redis needs the plain one, because it
+    // puts an `unstarted` message at the head of the queue, before the healthy ones.
+    const countsRequeues = this.#env.choices.atStop === "run";
+    this.#beginSettling(active, countsRequeues ? UNCOUNTED_REQUEUE : requeue, "shutdown");
   }
 
   #retryInPlace(active: ActiveDelivery, decision: Decision, cause: SettleCause): void {

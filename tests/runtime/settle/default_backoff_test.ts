@@ -194,13 +194,14 @@ test("messages that fail together get different default waits", () =>
     assert.ok(waitsMs.every((ms) => ms >= 500 && ms <= 1_000), `the waits were ${waitsMs}`);
   }));
 
-const UNCOUNTED_REQUEUE = { kind: "return", unstarted: true };
+/** Redis puts this requeue at the tail of the queue, and an `unstarted` one at the head. */
+const PLAIN_REQUEUE = { kind: "return" };
 
 for (
   const { name, traits, requeue } of [
-    { name: "Redis", traits: REDIS, requeue: UNCOUNTED_REQUEUE },
-    { name: "Artemis", traits: ARTEMIS, requeue: UNCOUNTED_REQUEUE },
-    { name: "Service Bus", traits: SERVICE_BUS, requeue: UNCOUNTED_REQUEUE },
+    { name: "Redis", traits: REDIS, requeue: PLAIN_REQUEUE },
+    { name: "Artemis", traits: ARTEMIS, requeue: PLAIN_REQUEUE },
+    { name: "Service Bus", traits: SERVICE_BUS, requeue: { kind: "return", unstarted: true } },
     { name: "Pulsar's Failover", traits: PULSAR_FAILOVER, requeue: { kind: "leave" } },
   ]
 ) {
@@ -245,7 +246,7 @@ test("a second attempt that fails during a stop is requeued unchanged", () =>
     broker.put([afterAttempts(1)]);
     await clock.advance(0);
     await advanceUntilSettled(bq.stop(), clock);
-    assert.deepEqual(broker.settled.map(({ settlement }) => settlement), [UNCOUNTED_REQUEUE]);
+    assert.deepEqual(broker.settled.map(({ settlement }) => settlement), [PLAIN_REQUEUE]);
   }));
 
 const KEY_WAITS = [

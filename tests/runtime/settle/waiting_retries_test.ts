@@ -68,6 +68,16 @@ test("stop() settles the waiting retries in slices of 1 MiB", () =>
     assert.deepEqual([...slices.values()].map(({ length }) => length), [2, 2, 1]);
   }));
 
+test("on a slow broker, stop() settles all remaining slices together after 2 s", () =>
+  withBroker({ ...REDIS, settleMs: 1_500 }, {}, async ({ bq, broker, clock, start }) => {
+    broker.put(secondAttempts(5, MIB));
+    await start(fail);
+    await clock.advance(100);
+    await advanceUntilSettled(bq.stop(), clock);
+    const sentAfterMs = broker.settled.map(({ atMs }) => atMs - 100);
+    assert.deepEqual(sentAfterMs, [0, 1_500, 2_000, 2_000, 2_000]);
+  }));
+
 test("a stop that runs out of time settles all remaining slices together", () =>
   withBroker({ ...REDIS, settleMs: 400 }, { shutdownTimeoutMs: 500 }, async (fixture) => {
     const { bq, broker, clock, seen, start } = fixture;

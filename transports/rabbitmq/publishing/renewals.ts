@@ -87,10 +87,15 @@ export class Renewals {
     if (message && !this.#calls.isVersion3()) channel.nack(message, false, true);
   }
 
-  /** Renews a dead-letter queue now, and then regularly until `stopped` aborts. Never rejects. */
-  async keepRenewing(queue: string, stopped: AbortSignal): Promise<void> {
+  /**
+   * Renews a dead-letter queue now, and then regularly until `stopped` aborts. Never rejects.
+   *
+   * @param mayDeclare False if the user has named the queue. Its owner may be about to declare it
+   *   with arguments, which would fail if it existed without them.
+   */
+  async keepRenewing(queue: string, mayDeclare: boolean, stopped: AbortSignal): Promise<void> {
     while (!stopped.aborted && !this.#forbiddenQueues.has(queue)) {
-      if (!this.#missingQueues.has(queue)) await this.#renewDeadLetterQueue(queue);
+      if (!this.#missingQueues.has(queue)) await this.#renewDeadLetterQueue(queue, mayDeclare);
       await sleep(this.#clock, RENEW_MS, stopped);
     }
   }
@@ -101,7 +106,7 @@ export class Renewals {
   }
 
   /** Declares the queue if it is missing, so that the next check does not miss it again. */
-  async #renewDeadLetterQueue(queue: string): Promise<void> {
+  async #renewDeadLetterQueue(queue: string, mayDeclare: boolean): Promise<void> {
     try {
       return void await this.#calls.check(queue);
     } catch (error) {
@@ -110,7 +115,7 @@ export class Renewals {
     const { declareDeadLetterQueue } = this.#calls;
     // Mark the queue first, so that a dead letter written meanwhile removes the mark.
     this.#missingQueues.add(queue);
-    if (declareDeadLetterQueue === undefined) return;
+    if (!mayDeclare || declareDeadLetterQueue === undefined) return;
     try {
       await declareDeadLetterQueue(queue);
       this.#missingQueues.delete(queue);

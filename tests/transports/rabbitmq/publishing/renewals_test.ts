@@ -40,7 +40,7 @@ interface Watched {
   /** Skips 20 s once the transport is idle, and waits for the requests that this causes. */
   skipInterval(): Promise<void>;
   /** Subscribes as a worker does, and waits for the first renewal. */
-  subscribe(): Promise<Subscription>;
+  subscribe(deadLetterQueue?: string): Promise<Subscription>;
 }
 
 type Watch = (options?: RabbitmqOptions) => Promise<Watched>;
@@ -117,10 +117,10 @@ async function openWatched(
       nextSkip = new AbortController();
       await untilIdle();
     },
-    async subscribe() {
+    async subscribe(deadLetterQueue = `${fixture.queue}.dlq`) {
       const subscription = await transport.subscribe(fixture.queue, {
         prefetch: 10,
-        deadLetterQueue: `${fixture.queue}.dlq`,
+        deadLetterQueue,
         receiving: new AbortController().signal,
         lost: () => {},
       });
@@ -274,6 +274,18 @@ it(
     // The checks are at 0 s, 20 s and 40 s.
     assert.equal(watched.count("checkQueue", deadLetterQueue), 3);
     assert.equal(watched.count("assertQueue", deadLetterQueue), 1);
+  },
+);
+
+it(
+  "a worker leaves a dead-letter queue with another name for its owner to declare",
+  async ({ admin, queue }, watch) => {
+    const deadLetterQueue = `${queue}-errors`;
+    const watched = await watch();
+    await watched.subscribe(deadLetterQueue);
+    await watched.skipInterval();
+    assert.equal(await admin.count(deadLetterQueue), null);
+    assert.equal(watched.count("checkQueue", deadLetterQueue), 1);
   },
 );
 

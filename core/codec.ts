@@ -16,7 +16,7 @@
 
 import { isBlank } from "./blank.ts";
 import { systemClock } from "./clock.ts";
-import { FORBIDDEN_META, SCHEMA_VERSION, SOURCE_LANG } from "./contract.ts";
+import { BIGINT_MARK, FORBIDDEN_META, SCHEMA_VERSION, SOURCE_LANG } from "./contract.ts";
 import type { Envelope, EnvelopeWarning, IncomingEnvelope, JsonObject } from "./envelope.ts";
 import { BabelQueueError, EnvelopeKeyError } from "./errors.ts";
 import { isObject, ownProperty, urnOrEmpty } from "./fold.ts";
@@ -207,9 +207,10 @@ function make(
   const newId = options.newId ?? uuid;
   const job = checkedUrn(urn);
   const extensions = options.meta && checkedExtensions(options.meta);
-  if (extensions) assertWritable(extensions, "/meta");
+  const bigints = { hasAmbiguous: false };
+  if (extensions) assertWritable(extensions, "/meta", bigints);
   const payload = checkedData(data);
-  assertWritable(payload, "/data");
+  assertWritable(payload, "/data", bigints);
   const trace_id = traceIdOf(options.traceId, newId);
   return {
     job,
@@ -222,6 +223,7 @@ function make(
       schema_version: SCHEMA_VERSION,
       created_at: Math.trunc(options.now ?? systemClock.now()),
       ...extensions,
+      ...(bigints.hasAmbiguous && { [BIGINT_MARK]: true }),
     },
     attempts: 0,
   };

@@ -12,6 +12,12 @@ export const SCHEMA_VERSION = 1 as const;
 // Contract: C7.
 export const SOURCE_LANG = "node" as const;
 
+/**
+ * The member of `meta` that is true if JavaScript published a long `bigint` with the same digits as a
+ * number. Contract: C51.
+ */
+export const BIGINT_MARK = "bq_bigint";
+
 /** The queue of a new message whose queue is missing or empty. Contract: C89, C94. */
 export const DEFAULT_QUEUE = "default";
 

@@ -11,9 +11,10 @@
  */
 
 import { checkedData, checkedExtensions, checkedQueue, checkedUrn, traceIdOf } from "./make.ts";
-import { SCHEMA_VERSION, SOURCE_LANG } from "./contract.ts";
+import { BIGINT_MARK, SCHEMA_VERSION, SOURCE_LANG } from "./contract.ts";
 import { toJson } from "./json.ts";
 import type { Fault, PortabilityFaultListener } from "./portable.ts";
+import type { BigintReport } from "./raw_bigints.ts";
 import { hasLoneSurrogateEscape } from "./surrogates.ts";
 import { encodeUtf8 } from "./text.ts";
 import { uuid } from "./uuid.ts";
@@ -60,6 +61,12 @@ export interface EncodeNewOptions {
    * @default {undefined}
    */
   readonly notPortable?: PortabilityFaultListener | undefined;
+  /**
+   * Whether to write `meta.bq_bigint`, for data that was decoded and so has lost its types.
+   *
+   * @default {true if a long `bigint` in the data or the extensions has the same digits as a number}
+   */
+  readonly hasBigintMark?: boolean | undefined;
 }
 
 /** A new message, encoded. */
@@ -72,6 +79,8 @@ export interface EncodedMessage {
   readonly id: string;
   /** The envelope's `trace_id`. */
   readonly traceId: string;
+  /** True if the envelope has `meta.bq_bigint`. */
+  readonly hasBigintMark: boolean;
 }
 
 /**
@@ -91,8 +100,8 @@ export function encodeNew(
   data: object | null | undefined,
   options: EncodeNewOptions,
 ): EncodedMessage {
-  const { text, id, traceId } = encodeNewText(urn, data, options);
-  return { body: encodeUtf8(text), text, id, traceId };
+  const { text, id, traceId, hasBigintMark } = encodeNewText(urn, data, options);
+  return { body: encodeUtf8(text), text, id, traceId, hasBigintMark };
 }
 
 /** Like {@linkcode encodeNew}, but skips the conversion to bytes. */
@@ -105,8 +114,11 @@ export function encodeNewText(
   const head = memo ? memo.head.get(urn) : encodeHead(urn);
   const middle = memo ? memo.middle.get(options.queue) : encodeMiddle(options.queue);
   const onFault = notPortable && ((fault: Fault) => notPortable(fault, urn));
-  const extensionsJson = meta ? encodeExtensions(meta, onFault) : "";
-  const dataJson = toJson(checkedData(data), "/data", onFault);
+  const bigints: BigintReport = { hasAmbiguous: false };
+  let extensionsJson = meta ? encodeExtensions(meta, onFault, bigints) : "";
+  const dataJson = toJson(checkedData(data), "/data", onFault, bigints);
+  const hasBigintMark = options.hasBigintMark ?? bigints.hasAmbiguous;
+  if (hasBigintMark) extensionsJson += `,"${BIGINT_MARK}":true`;
   const traceId = traceIdOf(givenTraceId, newId);
   const id = messageId ?? newId();
   // An id from `uuid` has nothing to escape. Only an id from the caller or a custom `newId` may.
@@ -117,7 +129,7 @@ export function encodeNewText(
     `${head}${escapedTraceId}","data":${dataJson},"meta":{"id":"${escapedId}${middle}${createdAt}` +
     `${extensionsJson}},"attempts":0}`;
   if (notPortable && hasLoneSurrogateEscape(text)) notPortable("surrogate", urn);
-  return { text, id, traceId };
+  return { text, id, traceId, hasBigintMark };
 }
 
 /** Escapes a string for JSON, without the enclosing quotes. */
@@ -168,8 +180,9 @@ class LastText {
 /** Returns the text that follows the core fields of `meta`: `,"name":…` or `""`. Contract: C51. */
 function encodeExtensions(
   meta: Readonly<Record<string, unknown>>,
-  onFault?: (fault: Fault) => void,
+  onFault: ((fault: Fault) => void) | undefined,
+  bigints: BigintReport,
 ): string {
-  const text = toJson(checkedExtensions(meta), "/meta", onFault) ?? "{}";
+  const text = toJson(checkedExtensions(meta), "/meta", onFault, bigints) ?? "{}";
   return text === "{}" ? "" : `,${text.slice(1, -1)}`;
 }

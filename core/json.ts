@@ -10,7 +10,7 @@ import { BabelQueueError } from "./errors.ts";
 import { MAX_NESTING } from "./contract.ts";
 import { isObject } from "./fold.ts";
 import { type Fault, PORTABLE_NESTING } from "./portable.ts";
-import { bigintReplacer, withRawBigints } from "./raw_bigints.ts";
+import { type BigintReport, stringifyWithBigints, withRawBigints } from "./raw_bigints.ts";
 import { nestsTooDeep } from "./scan.ts";
 import { messageOf, orUndefined } from "./thrown.ts";
 import {
@@ -29,6 +29,7 @@ export { escapePointerKey };
  * @param pointer The value's location in the envelope, as an RFC 6901 pointer such as `/data`. It
  *   appears in error messages, and its depth counts towards the nesting limits.
  * @param onFault Called if the value nests too deeply for the .NET SDK.
+ * @param report Receives what is found among the `bigint`s.
  * @returns The JSON text, or undefined for a value that has none, such as a function.
  * @throws {BabelQueueError} `invalid_data` for a non-finite number, an invalid date, a cycle, an
  *   object whose contents JSON does not keep (such as a `Map`, bytes, an error or a thenable), or an
@@ -38,17 +39,19 @@ export function toJson(
   value: unknown,
   pointer: string,
   onFault?: (fault: Fault) => void,
+  report?: BigintReport,
 ): string | undefined {
   let text: string | undefined;
   try {
     text = JSON.stringify(value);
   } catch (cause) {
-    return writePlainBigints(value, pointer) ??
-      checkNesting(retryWithBigints(value, pointer, cause), pointer, onFault);
+    return writePlainBigints(value, pointer, report) ??
+      checkNesting(retryWithBigints(value, pointer, cause, report), pointer, onFault);
   }
   if (text === undefined) return text;
   if (orUndefined(() => isClearlyWritable(value, "", levelsAround(pointer)))) return text;
-  checkReadableValues(value, pointer);
+  // If `JSON.stringify` has accepted a `bigint`, then `BigInt.prototype.toJSON` may have rounded it.
+  if (checkReadableValues(value, pointer)) text = writeBigints(value, pointer, report);
   return checkNesting(text, pointer, onFault);
 }
 
@@ -67,11 +70,11 @@ export function envelopeToJson(envelope: object): string {
   }
   if (text === undefined) return "{}";
   // `JSON.stringify` writes `null` for a non-finite number and for an unsupported array element,
-  // and `{}` for a class such as `Map`.
-  if (
-    (hasNull(text) || mayContainOpaqueObject(text, envelope)) && !isClearlyWritable(envelope, "", 0)
-  ) {
-    checkEveryValue(envelope, "");
+  // and `{}` for a class such as `Map`. A `toJSON` of `BigInt` may round without a sign.
+  const mayHaveLoss = hasNull(text) || mayContainOpaqueObject(text, envelope) ||
+    "toJSON" in BigInt.prototype;
+  if (mayHaveLoss && !isClearlyWritable(envelope, "", 0) && checkEveryValue(envelope, "")) {
+    text = writeBigints(envelope, "");
   }
   return checkNesting(text, "");
 }
@@ -82,7 +85,7 @@ export function envelopeToJson(envelope: object): string {
  *
  * @throws {BabelQueueError} as `toJson` does.
  */
-export function assertWritable(value: object, pointer: string): void {
+export function assertWritable(value: object, pointer: string, report?: BigintReport): void {
   try {
     if (isClearlyWritable(value, "", 0)) return;
   } catch (cause) {
@@ -90,7 +93,7 @@ export function assertWritable(value: object, pointer: string): void {
     toJson(value, pointer);
     throw createEncodeError(pointer, cause);
   }
-  toJson(value, pointer);
+  toJson(value, pointer, undefined, report);
 }
 
 /**
@@ -109,21 +112,34 @@ export function assertStorable(value: unknown, pointer: string): void {
 }
 
 /** The fast path for ordinary data that holds a `bigint`. Returns undefined if doubt remains. */
-function writePlainBigints(value: unknown, pointer: string): string | undefined {
+function writePlainBigints(
+  value: unknown,
+  pointer: string,
+  report?: BigintReport,
+): string | undefined {
   return orUndefined(() => {
     const depth = levelsAround(pointer);
-    const raw = withRawBigints(value, depth);
+    const raw = withRawBigints(value, depth, report);
     return raw !== value && isClearlyWritable(raw, "", depth) ? JSON.stringify(raw) : undefined;
   });
 }
 
 /** Writes a value for which `JSON.stringify` threw `cause`, if a `bigint` is its only problem. */
-function retryWithBigints(value: unknown, pointer: string, cause: unknown): string {
+function retryWithBigints(
+  value: unknown,
+  pointer: string,
+  cause: unknown,
+  report?: BigintReport,
+): string {
   if (!checkReadableValues(value, pointer)) throw createEncodeError(pointer, cause);
+  return writeBigints(value, pointer, report);
+}
+
+function writeBigints(value: unknown, pointer: string, report?: BigintReport): string {
   try {
-    return JSON.stringify(value, bigintReplacer);
-  } catch (retryError) {
-    throw createEncodeError(pointer, retryError);
+    return stringifyWithBigints(value, report);
+  } catch (cause) {
+    throw createEncodeError(pointer, cause);
   }
 }
 

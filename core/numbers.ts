@@ -54,6 +54,11 @@ export function holdsLongInteger(text: string): boolean {
   return someLargeLiteral(text, isLongInteger);
 }
 
+/** Returns true if the nearest number is written with the same digits as `integer`. */
+export function printsAlike(integer: bigint): boolean {
+  return String(Number(integer)) === String(integer);
+}
+
 /** Quick test for a number that overflows. It has false positives, but no false negatives. */
 function mayOverflow(text: string): boolean {
   LONG_EXPONENT_PATTERN.lastIndex = 0;

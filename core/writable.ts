@@ -9,6 +9,7 @@
 
 import { MAX_NESTING } from "./contract.ts";
 import { BabelQueueError } from "./errors.ts";
+import { hasHiddenContents } from "./hidden_contents.ts";
 import { PORTABLE_NESTING } from "./portable.ts";
 
 /**
@@ -29,9 +30,23 @@ export function isClearlyWritable(value: unknown, key: string | number, depth: n
       : hasClearlyWritableMembers(value, depth);
   }
   if (typeof value !== "bigint") return false;
-  // Some applications define `BigInt.prototype.toJSON`.
-  const json = getToJsonMethod(value)?.call(value, "");
+  const json = resolveBigint(value, String(key));
   return typeof json === "string" || Number.isFinite(json);
+}
+
+/**
+ * Applies `BigInt.prototype.toJSON`, which some applications define. Returns the `bigint` itself if
+ * its digits must be written: the method is missing, returns them as raw JSON, or returns the nearest
+ * number of an integer beyond 2^53.
+ */
+export function resolveBigint(value: bigint, key: string): unknown {
+  const toJSON = getToJsonMethod(value);
+  if (toJSON === undefined) return value;
+  const json = toJSON.call(value, key);
+  const standsForDigits = json === Number(value)
+    ? !Number.isSafeInteger(json)
+    : Object(json).rawJSON === String(value);
+  return standsForDigits ? value : json;
 }
 
 /** Checks what an object's `toJSON` returns, because an ORM's row may have bytes in it. */
@@ -67,7 +82,7 @@ function hasClearlyWritableMembers(value: object, depth: number): boolean {
     if (isClearlyWritable(member, key, depth + 1)) hasField = true;
     else if (key === "then" || !isOmittedFromObject(member)) return false;
   }
-  return hasField || !isClassInstance || !hasOnlyGetters(value);
+  return hasField || !isClassInstance || !hasHiddenContents(value);
 }
 
 function isOfOrdinaryClass(value: object): boolean {
@@ -94,27 +109,6 @@ function isThenable(value: object): boolean {
   return typeof (value as { then?: unknown }).then === "function";
 }
 
-/** Caches `declaresGetter`, because reading every descriptor of a class is slow. */
-const hasGetterByPrototype = /* @__PURE__ */ new WeakMap<object, boolean>();
-
-function declaresGetter(prototype: object | null): boolean {
-  if (prototype === null) return false;
-  let hasGetter = hasGetterByPrototype.get(prototype);
-  if (hasGetter === undefined) {
-    hasGetter = Object.entries(Object.getOwnPropertyDescriptors(prototype))
-      .some(([name, { get }]) => get !== undefined && name !== "__proto__") ||
-      declaresGetter(Object.getPrototypeOf(prototype));
-    hasGetterByPrototype.set(prototype, hasGetter);
-  }
-  return hasGetter;
-}
-
-/** Returns true for an instance that has a getter but no field, and so would be written as `{}`. */
-function hasOnlyGetters(value: object): boolean {
-  return declaresGetter(Object.getPrototypeOf(value)) &&
-    Object.values(value).every((member) => typeof member === "function");
-}
-
 /** Matches the `Object.prototype.toString` tags of the built-in classes that JSON empties. */
 const OPAQUE_TAGS = new RegExp(
   "^(Map|Set|WeakMap|WeakSet|WeakRef|Error|DOMException|RegExp|Promise|ArrayBuffer|SharedArrayBuffer|" +
@@ -139,7 +133,7 @@ function describeLoss(value: object): string | undefined {
     return `JSON cannot represent ${indefiniteArticle(className)} ${className}${advice}`;
   }
   if (isThenable(value)) return THENABLE_LOSS;
-  if (!hasOnlyGetters(value)) return undefined;
+  if (!hasHiddenContents(value)) return undefined;
   return `an instance of ${value.constructor?.name || "a class"} has getters but no public ` +
     "field, so it would arrive empty; give it a toJSON() method";
 }
@@ -260,7 +254,8 @@ function createFrame(value: object): StackFrame {
 /** Applies `toJSON` and unboxes a number. A boxed string or boolean is safe, and becomes null. */
 function resolveJsonValue(value: unknown, key: string): unknown {
   let result = value;
-  if (typeof value === "bigint" || (typeof value === "object" && value !== null)) {
+  if (typeof value === "bigint") result = resolveBigint(value, key);
+  else if (typeof value === "object" && value !== null) {
     const toJSON = getToJsonMethod(value);
     if (toJSON !== undefined) result = toJSON.call(value, key);
   }

@@ -13,7 +13,7 @@
  * @module
  */
 
-import { SOURCE_LANG } from "../../core/contract.ts";
+import { mayHoldLongNumbers } from "../delivery/long_integers.ts";
 import type { Envelope, JsonObject } from "../../core/envelope.ts";
 import { bypassExternalEffects, isReplay, recordHeaders } from "../../core/headers.ts";
 import type { BodyLimits } from "../../core/limits.ts";
@@ -21,6 +21,7 @@ import type { BabelQueueEvent } from "./events.ts";
 import { keyOfDelivery } from "./keys.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions } from "./publish_options.ts";
+import type { KeyCheck } from "../../internal/util/clear_keys.ts";
 import { tickIn } from "../../internal/util/tick_meta.ts";
 import { callAsPromise } from "../../internal/util/timeouts.ts";
 import { activeContext, ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
@@ -128,7 +129,7 @@ export interface ErrorRedactor {
   (error: unknown, extraValues?: readonly unknown[]): unknown;
   /** Returns the personal values, so that they can be redacted from the error of a whole batch. */
   values(): readonly unknown[];
-  /** Returns true if a string in `value` equals a personal string of eight or more characters. */
+  /** Returns true if a string in `value` repeats a secret string of eight or more characters. */
   isRepeatedIn(value: unknown): boolean;
 }
 
@@ -177,7 +178,7 @@ export interface ContextParts {
   /** Returns the transport's tag for its consumer group or subscription on a queue, if it has one. */
   readonly copyFor?: ((queue: string) => string | undefined) | undefined;
   /** Throws if a key function returns a different key for the decrypted payload. */
-  readonly checkKeys?: ((encrypted: unknown, decrypted: unknown) => void) | undefined;
+  readonly checkKeys?: KeyCheck | undefined;
   readonly emit: (event: BabelQueueEvent) => void;
   /** Applied to every error of the delivery. All contexts derived from this one share the array. */
   readonly errorRedactors: ErrorRedactor[];
@@ -194,6 +195,7 @@ export interface ContextParts {
     cancel(reason: Error): void;
     progressed(): void;
     beforeMark: BeforeMark | undefined;
+    checkKeys: KeyCheck | undefined;
     hasMark: boolean;
     unfinishedTransactions: number;
     outermostMiddleware: object | undefined;
@@ -283,7 +285,7 @@ export class MessageContext implements HandlerContext {
    * false. If undefined, an integer stays a number if that prints the same digits.
    */
   get bigint(): boolean | undefined {
-    return this.#parts.bigint ?? (this.envelope.meta.lang === SOURCE_LANG ? undefined : true);
+    return this.#parts.bigint ?? (mayHoldLongNumbers(this.envelope.meta) ? undefined : true);
   }
 
   /** The client's option `limits`, for a plugin that parses JSON. */
@@ -292,8 +294,9 @@ export class MessageContext implements HandlerContext {
   }
 
   /** Throws if a key function reads a field that a plugin has just decrypted. */
-  checkKeys(decrypted: unknown): void {
-    this.#parts.checkKeys?.(this.data, decrypted);
+  checkKeys(decrypted: unknown, listFields: () => readonly string[]): void {
+    this.#parts.checkKeys?.(this.data, decrypted, listFields);
+    this.#parts.run.checkKeys?.(this.data, decrypted);
   }
 
   /** Lets a plugin report to the client's event listeners. */
@@ -366,7 +369,7 @@ export class MessageContext implements HandlerContext {
     return this.#parts.origin;
   }
 
-  /** Returns true if a string in `value` equals a decrypted string of eight or more characters. */
+  /** Returns true if a string in `value` repeats a secret string of eight or more characters. */
   "~holdsDecryptedText"(value: unknown): boolean {
     return this.#parts.errorRedactors.some((redactor) => redactor.isRepeatedIn(value));
   }

@@ -61,7 +61,7 @@ export interface HandleOptions {
    * `bigint`. If false, it is rounded to a number.
    *
    * Without the option, such an integer keeps its digits. It is a `bigint`, except where a number
-   * prints the same digits and either JavaScript sent the message or the schema wants a number.
+   * prints the same digits and either JavaScript sent a number or the schema wants one.
    *
    * @default {undefined}
    */

@@ -5,52 +5,24 @@
  * does not reveal a field's type. So the payload is validated in rounds. After each, a long integer
  * that prints alike as a number and as a `bigint` is _switched_ to the other type if:
  *
- * - it lies under the path of an issue; or
- * - the schema has coerced its number to a `bigint` with other digits, as `BigInt(number)` does.
+ * - it lies under the path of an issue;
+ * - the schema has coerced its number to a `bigint` with other digits, as `BigInt(number)` does; or
+ * - the schema has replaced its `bigint` with a fallback (see `replaced_integers.ts`).
  *
  * @module
  */
 
 import { InvalidPayloadError } from "../../core/errors.ts";
-import {
-  type MessageDefinition,
-  outputOf,
-  pathOf,
-  type StandardIssue,
-  type StandardResult,
-  validate,
-} from "../api/message.ts";
-import { printsAlike } from "./long_integers.ts";
+import { printsAlike } from "../../core/numbers.ts";
+import { type MessageDefinition, outputOf, type StandardResult, validate } from "../api/message.ts";
+import { indexIssues, type Location, valueAt } from "./locations.ts";
+import { findReplaced, type PlacedInteger } from "./replaced_integers.ts";
 
 /** Bounds the work for a schema that reports only one issue at a time. */
 const MAX_ROUNDS = 16;
 
-/** Where a value is. It links to its container, so that deep values share their path. */
-interface Location {
-  readonly key: string;
-  /** Undefined for a member of the payload itself. */
-  readonly outer: Location | undefined;
-}
-
-/** A node in the tree of the issues' paths. */
-interface IssueNode {
-  readonly depth: number;
-  readonly children: Map<string, IssueNode>;
-  hasIssue: boolean;
-}
-
-/** A location's node, if it leads to an issue, and the depth of the deepest issue above it. */
-interface IssueMatch {
-  readonly node: IssueNode | undefined;
-  readonly issueDepth: number;
-}
-
 /** A long integer in the copy of a payload. */
-interface LongInteger {
-  readonly parent: Record<string, unknown>;
-  readonly location: Location;
-  /** The integer with the digits that were sent. */
-  readonly exact: bigint;
+interface LongInteger extends PlacedInteger {
   readonly arrivedAsNumber: boolean;
   /** The length of the path of the issue that last switched it, or -1 if none has. */
   issueDepth: number;
@@ -64,7 +36,7 @@ interface LongInteger {
  * wants. It does not change `payload`.
  *
  * @throws {InvalidPayloadError} naming the first violation. If the schema would accept only a
- *   rounded integer, or rounds one itself, the error says so.
+ *   rounded integer, or rounds or replaces one itself, the error says so.
  */
 export async function validateFittingIntegers(
   definition: MessageDefinition<unknown, unknown>,
@@ -88,7 +60,14 @@ export async function validateFittingIntegers(
     const acceptsRounded = inexact.length > 0 && !(await schema.validate(data))?.issues;
     if (acceptsRounded) throw lostDigitsError(definition, inexact[0]!);
   }
-  const output = outputOf(definition, result);
+  let output = outputOf(definition, result);
+  const replaced = await findReplaced(integers, output, () => schema.validate(data));
+  if (replaced.length > 0) {
+    const inexact = replaced.find(({ exact }) => !printsAlike(exact));
+    if (inexact) throw lostDigitsError(definition, inexact);
+    replaced.forEach(switchType);
+    output = outputOf(definition, await schema.validate(data));
+  }
   // A schema may insist on a number, and then convert it. That is exact if a number was sent.
   const changed = findCoerced(switchable, output).find((item) => !item.arrivedAsNumber) ??
     findRounded(integers, data, output);
@@ -132,43 +111,6 @@ function switchType(integer: LongInteger): void {
   parent[location.key] = isNumberNow(integer) ? exact : Number(exact);
 }
 
-/** Returns a function that gives the path length of the deepest issue above an integer, or -1. */
-function indexIssues(issues: readonly StandardIssue[]): (integer: LongInteger) => number {
-  const root = buildIssueTree(issues);
-  const rootMatch: IssueMatch = { node: root, issueDepth: root.hasIssue ? 0 : -1 };
-  const matches = new Map<Location, IssueMatch>();
-  const matchOf = (location: Location | undefined): IssueMatch => {
-    if (location === undefined) return rootMatch;
-    let match = matches.get(location);
-    if (match === undefined) {
-      const outer = matchOf(location.outer);
-      const node = outer.node?.children.get(location.key);
-      match = { node, issueDepth: node?.hasIssue ? node.depth : outer.issueDepth };
-      matches.set(location, match);
-    }
-    return match;
-  };
-  return ({ location }) => matchOf(location).issueDepth;
-}
-
-function buildIssueTree(issues: readonly StandardIssue[]): IssueNode {
-  const createNode = (depth: number): IssueNode => ({
-    depth,
-    children: new Map(),
-    hasIssue: false,
-  });
-  const root = createNode(0);
-  for (const issue of Array.from(issues)) {
-    let node = root;
-    for (const key of pathOf(issue)) {
-      if (!node.children.has(key)) node.children.set(key, createNode(node.depth + 1));
-      node = node.children.get(key)!;
-    }
-    node.hasIssue = true;
-  }
-  return root;
-}
-
 /**
  * Returns the numbers that appear in a schema's output as a `bigint` with other digits. They are
  * matched by value, because a transform may move them.
@@ -203,10 +145,6 @@ function findRounded(
     valueAt(output, location) === Number(exact) ||
     (!sentNumbers.has(Number(exact)) && !outputValues.has(exact))
   );
-}
-
-function valueAt(root: unknown, location: Location | undefined): unknown {
-  return location ? Object(valueAt(root, location.outer))[location.key] : root;
 }
 
 /** Returns a value and everything in it. A set's iterator also visits what is added meanwhile. */

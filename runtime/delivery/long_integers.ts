@@ -3,16 +3,22 @@
  *
  * By default they arrive as `bigint`. JavaScript can also send them as numbers, so in its messages a
  * long integer stays a number if that number _prints alike_: it is written with the same digits. A
- * handler's option `bigint` overrides the default.
+ * publisher that sends such a `bigint` says so in `meta`. A handler's option `bigint` overrides the
+ * default.
  *
  * @module
  */
 
-import { CORE_META, SOURCE_LANG } from "../../core/contract.ts";
+import { BIGINT_MARK, CORE_META, SOURCE_LANG } from "../../core/contract.ts";
 import type { JsonObject } from "../../core/envelope.ts";
-import { parseExactly, replaceNumbers } from "../../core/numbers.ts";
+import { parseExactly, printsAlike, replaceNumbers } from "../../core/numbers.ts";
 import { validateBody, type Validation } from "../../core/reading.ts";
 import { textOf } from "../../core/text.ts";
+
+/** Returns true if a message's long integers that print alike were published as numbers. */
+export function mayHoldLongNumbers(meta: Readonly<Record<string, unknown>>): boolean {
+  return meta["lang"] === SOURCE_LANG && meta[BIGINT_MARK] !== true;
+}
 
 /**
  * Reads a body for a handler.
@@ -27,7 +33,7 @@ export function readForHandler(
 ): Validation {
   if (bigint === false || !rounded.inexactIntegers) return rounded;
   const exact = validateBody(bytes, { bigint: true });
-  if (bigint === undefined && exact.meta["lang"] === SOURCE_LANG) restoreNumbers(exact.data);
+  if (bigint === undefined && mayHoldLongNumbers(exact.meta)) restoreNumbers(exact.data);
   return exact;
 }
 
@@ -44,7 +50,7 @@ export function metaForHandler(
 ): JsonObject {
   // A canonical body has no extension fields.
   if (canonical || bigint === false || !holdsLargeNumber(meta)) return meta;
-  const onlyIfLossy = bigint === undefined && meta["lang"] === SOURCE_LANG;
+  const onlyIfLossy = bigint === undefined && mayHoldLongNumbers(meta);
   const { meta: exact } = parseExactly(textOf(bytes)!, onlyIfLossy) as { meta: JsonObject };
   return Object.fromEntries(
     Object.keys(meta).map((name) => [name, (CORE_META.includes(name) ? meta : exact)[name]!]),
@@ -63,9 +69,4 @@ function restoreNumbers(data: object | null): void {
     data ?? {},
     (value) => typeof value === "bigint" && printsAlike(value) ? Number(value) : undefined,
   );
-}
-
-/** Returns true if the nearest number is written with the same digits as `integer`. */
-export function printsAlike(integer: bigint): boolean {
-  return String(Number(integer)) === String(integer);
 }

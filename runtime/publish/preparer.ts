@@ -202,7 +202,7 @@ export class Preparer {
     assertNameFits("trace id", options.traceId);
     assertNoTimestamp(options, this.#env.clock);
     const { createdAtMs = this.#env.clock.now() } = options;
-    const { body, id, traceId } = encodeNew(urn, data as object, {
+    const { body, id, traceId, hasBigintMark } = encodeNew(urn, data as object, {
       queue,
       nowMs: createdAtMs,
       memo: this.#encodeMemo,
@@ -220,7 +220,7 @@ export class Preparer {
       canonical: true,
       ...(options.cancelable && { cancelId: id }),
     };
-    return { queue, outgoing, id, urn, traceId, createdAtMs, options };
+    return { queue, outgoing, id, urn, traceId, createdAtMs, hasBigintMark, options };
   }
 
   /**

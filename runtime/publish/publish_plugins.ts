@@ -8,7 +8,7 @@
  */
 
 import { trimAscii } from "../../core/blank.ts";
-import { CORE_META } from "../../core/contract.ts";
+import { BIGINT_MARK, CORE_META } from "../../core/contract.ts";
 import { encodeHead, encodeNew } from "../../core/encode.ts";
 import type { JsonObject } from "../../core/envelope.ts";
 import { BabelQueueError, type PublishResult } from "../../core/errors.ts";
@@ -58,6 +58,8 @@ export interface Encoded extends Prepared {
   readonly traceId: string;
   /** `meta.created_at`. */
   readonly createdAtMs: number;
+  /** True if the body has `meta.bq_bigint`. */
+  readonly hasBigintMark: boolean;
   readonly options: MessageOptions;
   /** True if a store found that no message was needed. See {@linkcode PublishContext.unsent}. */
   isUnsent?: boolean;
@@ -178,7 +180,7 @@ export class PublishMessage implements PublishContext {
     warnNotPortable: PortabilityFaultListener,
   ): Prepared {
     const { key, delayMs, headers, queue, traceId } = this;
-    const { id, urn, createdAtMs, outgoing: originalOutgoing } = this.#encoded;
+    const { id, urn, createdAtMs, hasBigintMark, outgoing: originalOutgoing } = this.#encoded;
     const reusedBody = this.#mustReencode
       ? undefined
       : withTraceId(this.#body, this.#encoded, traceId);
@@ -189,6 +191,9 @@ export class PublishMessage implements PublishContext {
       meta: this.meta,
       messageId: id,
       notPortable: warnNotPortable,
+      // Decoding has made every long integer a `bigint`, so the first encoding decides. If that had
+      // none, any `bigint` is a plugin's own.
+      hasBigintMark: mayHoldLongInteger(originalOutgoing.body) ? hasBigintMark : undefined,
     }).body;
     const options = {
       delayMs,
@@ -216,13 +221,17 @@ export function decodePayload({ outgoing }: Encoded): JsonObject {
 }
 
 /** Decodes the extension fields of `meta`, for the same reason. */
-function decodeExtensions({ outgoing, options }: Encoded): Readonly<Record<string, unknown>> {
+function decodeExtensions(
+  { outgoing, options, hasBigintMark }: Encoded,
+): Readonly<Record<string, unknown>> {
   if (options.meta === undefined) return NO_META;
   // `validateBody` keeps long integers exact only in `data`.
   const { meta } = mayHoldLongInteger(outgoing.body)
-    ? parseExactly(new TextDecoder().decode(outgoing.body), true) as { meta: JsonObject }
+    ? parseExactly(new TextDecoder().decode(outgoing.body), !hasBigintMark) as { meta: JsonObject }
     : validateBody(outgoing.body);
-  return Object.fromEntries(Object.entries(meta).filter(([name]) => !CORE_META.includes(name)));
+  return Object.fromEntries(
+    Object.entries(meta).filter(([name]) => name !== BIGINT_MARK && !CORE_META.includes(name)),
+  );
 }
 
 /** Matches a trace id that has the length of a UUID and needs no escaping in JSON. */

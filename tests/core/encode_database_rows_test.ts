@@ -112,7 +112,7 @@ test("a bigint in a row is checked through the application's BigInt.prototype.to
   };
   try {
     assert.equal(toJson({ id: 5n, note: null }, "/data"), '{"id":5,"note":null}');
-    assertRefused(10n ** 400n, /Infinity is not a JSON number$/);
+    assertRefused(10n ** 400n, /beyond the range of a double$/);
   } finally {
     delete prototype.toJSON;
   }

@@ -2,8 +2,9 @@
  * A property test of the rule that a value arrives as it was sent, or the call refuses it.
  *
  * A _route_ is one way for data to travel, such as a timer or a job's result. Integers are compared
- * by their digits, because an integer may be sent as a `bigint` and arrive as a number. Only data
- * that contains a _lossy_ value, which JSON cannot carry, may be refused.
+ * by their digits, because a small `bigint` arrives as a number, and a long number may arrive as a
+ * `bigint`. A long `bigint` must arrive as one. Only data that contains a _lossy_ value, which JSON
+ * cannot carry, may be refused.
  *
  * @module
  * @level unit
@@ -11,11 +12,12 @@
  */
 
 import { BabelQueue, defineMessage, type JsonObject, memory, NonRetriableError } from "@bq/core";
+import { EnvelopeCodec } from "@bq/core/codec";
 import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { Jobs } from "@bq/core/jobs";
 import { planEdit } from "@bq/core/operations";
 import { InMemoryOutboxStore, Outbox, OutboxRelay } from "@bq/core/outbox";
-import { mapProvider } from "@bq/core/schema";
+import { mapProvider, schema } from "@bq/core/schema";
 import { type FakeClock, fakeClock } from "@bq/core/testing";
 import fc from "fast-check";
 import assert from "node:assert/strict";
@@ -51,7 +53,11 @@ const oddText = fc.oneof(
   fc.constantFrom("9007199254740993", ":9007199254740993,", "12345678901234567890E0", "1e400"),
 );
 
+/** Ids for which a number prints the same digits, although most have another value. */
+const alikeIds = fc.bigInt({ min: 2n ** 53n, max: 2n ** 64n }).map((id) => BigInt(`${Number(id)}`));
+
 const numbers = fc.oneof(
+  alikeIds,
   fc.bigInt({ min: -(2n ** 70n), max: 2n ** 70n }),
   fc.bigInt({ min: 2n ** 53n - 2n, max: 2n ** 53n + 2n }),
   // A double prints the same digits as these integers.
@@ -91,6 +97,14 @@ function comparable(value: unknown): unknown {
   return { entries: Object.entries(value).map(([name, member]) => [name, comparable(member)]) };
 }
 
+function assertKeepsLongBigints(arrived: unknown, sent: unknown): void {
+  if (typeof sent === "bigint" && !Number.isSafeInteger(Number(sent))) assert.equal(arrived, sent);
+  if (typeof sent !== "object" || sent === null) return;
+  for (const [name, member] of Object.entries(sent)) {
+    assertKeepsLongBigints((arrived as Record<string, unknown>)[name], member);
+  }
+}
+
 /** Handles the queue's one message, and returns its field `value`. */
 async function receiveValue(bq: BabelQueue): Promise<unknown> {
   const received: unknown[] = [];
@@ -124,6 +138,26 @@ const ROUTES: Record<
     return await receiveValue(bq);
   },
 
+  async "a publish that a plugin checks"(bq, value) {
+    bq.use(schema(mapProvider({ [URN]: { type: "object" } })));
+    await bq.publish(URN, { value });
+    return await receiveValue(bq);
+  },
+
+  async "a batch"(bq, value) {
+    const received: unknown[] = [];
+    await bq.publishMany([{ message: URN, data: { value } }]);
+    bq.handleBatch(URN, ([item]) => void received.push(item!.data["value"]), { maxSize: 1 });
+    await bq.consume({ waitMs: 0 });
+    return received[0];
+  },
+
+  async "a delay"(bq, value, clock) {
+    await bq.publish(URN, { value }, { delayMs: DELAY_MS });
+    await clock.advance(DELAY_MS);
+    return await receiveValue(bq);
+  },
+
   async "a timer"(bq, value, clock) {
     // A cancelable message always waits in the companion.
     await bq.publish(URN, { value }, { delayMs: DELAY_MS, cancelable: true });
@@ -136,6 +170,21 @@ const ROUTES: Record<
     await new Outbox(bq, store).publish(null, URN, { value });
     await new OutboxRelay(bq, store).drain();
     return await receiveValue(bq);
+  },
+
+  async "an envelope from the codec"(bq, value) {
+    const envelope = EnvelopeCodec.make(URN, { value });
+    await bq.publishRaw("values", EnvelopeCodec.encodeBytes(envelope));
+    return await receiveValue(bq);
+  },
+
+  async "a job's data"(bq, value) {
+    const jobs = new Jobs(bq);
+    const received: unknown[] = [];
+    jobs.handle(URN, (data) => void received.push(data["value"]));
+    await jobs.publish(URN, { value });
+    await bq.consume({ waitMs: 0 });
+    return received[0];
   },
 
   async "a job's result"(bq, value) {
@@ -170,12 +219,13 @@ for (const [name, route] of Object.entries(ROUTES)) {
         const bq = new BabelQueue(memory(), options);
         try {
           const arrival = route(bq, value, clock);
-          if (isLossy(value)) await assert.rejects(arrival, { code: "invalid_data" });
-          else assert.deepEqual(comparable(await arrival), comparable(value));
+          if (isLossy(value)) return await assert.rejects(arrival, { code: "invalid_data" });
+          assert.deepEqual(comparable(await arrival), comparable(value));
+          assertKeepsLongBigints(await arrival, value);
         } finally {
           await bq.close();
         }
       }),
-      { seed: SEED, numRuns: RUNS_PER_ROUTE },
+      { seed: SEED, numRuns: RUNS_PER_ROUTE, examples: [[1_234_567_890_123_456_800n]] },
     ));
 }

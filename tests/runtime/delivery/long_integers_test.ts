@@ -88,7 +88,36 @@ test("a key function, a batch and onFinalFailure get the exact id", async () => 
   await bq.close();
 });
 
+const toMilliseconds = (nanoseconds: bigint): number => Number(nanoseconds / 1_000_000n);
+
 const FITTED = [
+  {
+    what: "numbers that have a fallback",
+    data: `{"a":${ALIKE},"b":${ALIKE},"c":[${ALIKE}],"d":{"e":${ALIKE}}}`,
+    schema: z.object({
+      a: z.number().catch(0),
+      b: z.number().optional().catch(undefined),
+      c: z.array(z.number()).catch([]),
+      d: z.object({ e: z.number() }).nullable().catch(null),
+    }),
+    expected: { a: Number(ALIKE), b: Number(ALIKE), c: [Number(ALIKE)], d: { e: Number(ALIKE) } },
+  },
+  {
+    what: "fallbacks that are not for the type, and a stripped field",
+    data: `{"a":${LOSSY},"b":${LOSSY},"c":${LOSSY},"d":${LOSSY}}`,
+    schema: z.object({
+      a: z.bigint().catch(0n),
+      b: z.string().catch("none"),
+      c: z.number().max(9).catch(0),
+    }),
+    expected: { a: LOSSY, b: "none", c: 0 },
+  },
+  {
+    what: "a bigint that is converted on purpose",
+    data: `{"at":${LOSSY}}`,
+    schema: z.object({ at: z.union([z.number(), z.bigint().transform(toMilliseconds)]) }),
+    expected: { at: 1_234_567_890_123 },
+  },
   {
     what: "zod fields of each type",
     data: `{"a":${ALIKE},"b":${ALIKE},"c":${ALIKE}}`,
@@ -131,6 +160,18 @@ const FITTED = [
 ];
 
 const REFUSED = [
+  {
+    what: "an id that a fallback would replace",
+    data: `{"id":${LOSSY}}`,
+    schema: v.object({ id: v.fallback(v.number(), 0) }),
+    violation: /^id: .*'bigint: false'/,
+  },
+  {
+    what: "an id that a fallback would replace, next to a field that refuses numbers",
+    data: `{"at":${LOSSY},"id":${LOSSY}}`,
+    schema: z.object({ at: z.bigint().transform(toMilliseconds), id: z.number().catch(0) }),
+    violation: /^id: .*'bigint: false'/,
+  },
   {
     what: "a number that would lose digits",
     data: `{"ids":[${ALIKE},${LOSSY}]}`,
@@ -189,15 +230,17 @@ test("a schema that converts a number to a bigint never changes another language
   assert.deepEqual(await deliver({ lang: "node", data, schema }), { id: NEAREST_DOUBLE });
 });
 
+test("a schema that strips a long integer runs once", async () => {
+  let runs = 0;
+  const schema = z.object({}).refine(() => ++runs);
+  assert.deepEqual(await deliver({ lang: "go", data: `{"a":{"id":${LOSSY}}}`, schema }), {});
+  assert.equal(runs, 1);
+});
+
 test("with bigint: false, z.coerce.number() gets the rounded integer", async () => {
   const schema = z.object({ id: z.coerce.number() });
   const arrival = { lang: "go", data: `{"id":${LOSSY}}`, schema, options: { bigint: false } };
   assert.deepEqual(await deliver(arrival), { id: Number(LOSSY) });
-});
-
-test(".catch() replaces a long integer that its schema refuses", async () => {
-  const schema = z.object({ id: z.number().catch(0) });
-  assert.deepEqual(await deliver({ lang: "go", data: `{"id":${LOSSY}}`, schema }), { id: 0 });
 });
 
 for (const { lang, options, ids } of UNTYPED) {

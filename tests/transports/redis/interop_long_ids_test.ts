@@ -53,3 +53,35 @@ test(
   },
   { ignore },
 );
+
+test(
+  "Python retries and handles a message with meta.bq_bigint, and its retry keeps the member",
+  async () => {
+    const broker = await startRedis({ own: true });
+    const python = await startPython(broker.url, "legacy");
+    const bq = new BabelQueue(redis(broker.url), { queue: "ids" });
+    const publishAndFailInPython = async (): Promise<void> => {
+      await bq.publish(URN, { ids: IDS });
+      const worked = await python.ask("work", { queue: "ids", count: 1, fail: 1, urns: [URN] });
+      assert.deepEqual(worked, { taken: 1, failed: 1, handled: [] });
+    };
+    try {
+      await publishAndFailInPython();
+      const printed = await python.ask("receiveIntegers", { queue: "ids", job: URN });
+      assert.deepEqual(printed, { reprs: IDS.map(String) });
+
+      await publishAndFailInPython();
+      const received: unknown[] = [];
+      bq.handle(URN, ({ ids }, { attempt, envelope }) => {
+        received.push({ ids, attempt, mark: envelope.meta["bq_bigint"] });
+      });
+      await bq.consume({ waitMs: 0 });
+      assert.deepEqual(received, [{ ids: IDS, attempt: 2, mark: true }]);
+    } finally {
+      await bq.close();
+      await python.close();
+      await broker.stop();
+    }
+  },
+  { ignore },
+);

@@ -6,7 +6,7 @@
  */
 
 import { exportForSearch } from "../features/schema/library_export.ts";
-import { containsMark } from "../runtime/api/marks.ts";
+import { containsMark, showsMetadata } from "../runtime/api/marks.ts";
 import type { StandardSchema } from "../runtime/api/message.ts";
 import { Marks } from "./places.ts";
 
@@ -28,8 +28,7 @@ export function isMarked(schema: StandardSchema): boolean {
   const marks = marksOfValidator(schema);
   if (marks !== undefined) return marks.root !== undefined;
   if (!unexportedResults.has(schema)) {
-    // A valibot schema without a converter still shows its metadata.
-    unexportedResults.set(schema, schema["~standard"].vendor === "valibot" && containsMark(schema));
+    unexportedResults.set(schema, showsMetadata(schema) && containsMark(schema));
   }
   return unexportedResults.get(schema)!;
 }

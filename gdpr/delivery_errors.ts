@@ -25,10 +25,15 @@ const RECEIVED_VALUE =
 /** A shorter string, such as a country code, can equal a personal value by coincidence. */
 const MIN_IDENTIFYING_LENGTH = 8;
 
-/** Creates the function that removes one delivery's personal values from an error. */
+/**
+ * Creates the function that removes one delivery's personal values from an error.
+ *
+ * @param readSentData Returns the payload as the broker had it.
+ */
 export function createErrorCleaner(
   marks: Marks,
-  { values, getPlaintexts: recall }: DecryptionResult,
+  { values, clear, getPlaintexts: recall }: DecryptionResult,
+  readSentData: () => unknown,
 ): ErrorRedactor {
   let lastCleaned: { readonly error: unknown } | undefined;
   const clean = (thrown: unknown, extraValues: readonly unknown[] = []): unknown => {
@@ -44,14 +49,20 @@ export function createErrorCleaner(
     return lastCleaned.error;
   };
   const isRepeatedIn = (value: unknown): boolean => {
-    const personalTexts = longTextsIn(recall(), false);
-    return [...longTextsIn(value, true)].some((text) => personalTexts.has(text));
+    const personalTexts = longTextsIn(recall());
+    // A name that is also a constant of the schema, such as `shipping`, matches by coincidence.
+    const repeatedTexts = [...longTextsIn(value, (name) => !marks.graph.hasConstant(name))]
+      .filter((text) => personalTexts.has(text));
+    if (repeatedTexts.length === 0) return false;
+    // A marked field that arrived unencrypted is still personal, so such a payload exempts nothing.
+    const publicTexts = longTextsIn(clear.length === 0 ? readSentData() : undefined);
+    return repeatedTexts.some((text) => !publicTexts.has(text));
   };
   return Object.assign(clean, { values: recall, isRepeatedIn });
 }
 
 /** Collects the strings in a value that are long enough to identify someone. */
-function longTextsIn(root: unknown, includeNames: boolean): Set<string> {
+function longTextsIn(root: unknown, includesName?: (name: string) => boolean): Set<string> {
   const texts = new Set<string>();
   // The loop also visits the values that it adds.
   const values = new Set([root]);
@@ -60,7 +71,7 @@ function longTextsIn(root: unknown, includeNames: boolean): Set<string> {
     if (typeof value !== "object" || value === null) continue;
     for (const [name, inner] of Object.entries(value)) {
       values.add(inner);
-      if (includeNames && !Array.isArray(value)) values.add(name);
+      if (!Array.isArray(value) && includesName?.(name)) values.add(name);
     }
   }
   return texts;

@@ -5,6 +5,9 @@
  * caller's data. The other columns of a database row would thus reach the broker unencrypted, while
  * no handler or test ever sees them.
  *
+ * A validator may also rename a field, as from `order_id` to `orderId`. That is harmless unless a
+ * mark is on the new name, which the message does not have.
+ *
  * @module
  */
 
@@ -34,37 +37,72 @@ export function mayHideFields(data: unknown, output: unknown, depth: number = 0)
   return false;
 }
 
-/** Lists the hidden fields of JSON data. It finds none if the schema cannot be exported. */
+/** For each listed field that is only renamed, its keys in the validator's output. */
+const renamedKeys: WeakMap<FieldKeys, FieldKeys> = new WeakMap();
+
+/** Returns the keys that a result of `findHiddenFields` has in the output, if it is only renamed. */
+export function renamedKeysOf(field: FieldKeys): FieldKeys | undefined {
+  return renamedKeys.get(field);
+}
+
+/**
+ * Lists the hidden fields of JSON data. It finds none if the schema cannot be exported. It also
+ * lists the renamed fields, because a plugin's own schema may mark their new names.
+ */
 export function findHiddenFields(
   validator: StandardSchema,
   data: unknown,
   output: unknown,
 ): FieldKeys[] {
-  const graph = mayHideFields(data, output) ? marksOfValidator(validator)?.graph : undefined;
-  if (graph === undefined) return [];
+  const marks = mayHideFields(data, output) ? marksOfValidator(validator) : undefined;
+  if (marks === undefined) return [];
+  const { graph } = marks;
   const hiddenFields: FieldKeys[] = [];
   const visit = (
     value: unknown,
     outputValue: unknown,
     schemas: readonly JsonSchema[],
     keys: FieldKeys,
+    outputKeys: FieldKeys,
   ): void => {
     if (!isContainer(value) || schemas.some((schema) => leavesContentsOpen(schema, graph))) return;
+    let newNames: Map<string, string> | undefined;
     for (const key of Array.isArray(value) ? value.keys() : Object.keys(value)) {
       const isInOutput = isContainer(outputValue) && Object.hasOwn(outputValue, key);
-      const outputChild = isInOutput ? outputValue[key] : undefined;
-      if (isInOutput && !mayHideFields(value[key], outputChild)) continue;
-      const childSchemas = schemasOfChild(schemas, key, graph);
+      if (isInOutput && !mayHideFields(value[key], outputValue[key])) continue;
+      let childSchemas = schemasOfChild(schemas, key, graph);
+      let outputKey = key;
       // An item has no name to declare, so only the fields inside it can be hidden.
-      const isHidden = childSchemas.length === 0 && !isInOutput && typeof key === "string";
-      if (isHidden) hiddenFields.push([...keys, key]);
-      else if (isContainer(value[key])) {
-        visit(value[key], outputChild, childSchemas, [...keys, key]);
+      if (childSchemas.length === 0 && !isInOutput && typeof key === "string") {
+        const field = [...keys, key];
+        hiddenFields.push(field);
+        if (marks.root !== undefined) continue;
+        const newName = (newNames ??= newNamesIn(outputValue, value)).get(looseName(key));
+        if (newName === undefined) continue;
+        renamedKeys.set(field, [...outputKeys, newName]);
+        outputKey = newName;
+        childSchemas = schemasOfChild(schemas, newName, graph);
       }
+      if (!isContainer(value[key])) continue;
+      const hasChild = isContainer(outputValue) && Object.hasOwn(outputValue, outputKey);
+      const outputChild = hasChild ? outputValue[outputKey] : undefined;
+      visit(value[key], outputChild, childSchemas, [...keys, key], [...outputKeys, outputKey]);
     }
   };
-  visit(data, output, graph.together([graph.root]), []);
+  visit(data, output, graph.together([graph.root]), [], []);
   return hiddenFields;
+}
+
+/** Returns the names that `output` has and `input` does not, by their loose form. */
+function newNamesIn(output: unknown, input: object): Map<string, string> {
+  const names = isContainer(output) ? Object.keys(output) : [];
+  return new Map(
+    names.filter((name) => !Object.hasOwn(input, name)).map((name) => [looseName(name), name]),
+  );
+}
+
+function looseName(name: string): string {
+  return name.replace(/[_-]/g, "").toLowerCase();
 }
 
 /** Returns true if a schema declares a value as a whole, as `z.unknown()` does. */

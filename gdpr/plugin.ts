@@ -50,6 +50,7 @@ import { createErrorCleaner } from "./delivery_errors.ts";
 import { findHiddenFields, mayHideFields } from "./hidden_fields.ts";
 import { OutageAwareCipher } from "./key_service.ts";
 import {
+  keysOf,
   type MarkedSchema,
   type MarkedValue,
   markedValues,
@@ -250,13 +251,13 @@ export function gdpr(
     if (decryption.values.length > 0) {
       if (workerCtx !== undefined) reportClearFields(workerCtx, decryption);
       const hasDecrypted = decryption.values.length > decryption.clear.length;
-      // The keys for concurrency and rate limits were computed from the encrypted payload. This
-      // throws if the plaintext gives other keys.
-      if (hasDecrypted) workerCtx?.checkKeys(data);
+      // The keys for concurrency, rate limits and idempotency were computed from the encrypted
+      // payload. This throws if the plaintext gives other keys.
+      if (hasDecrypted) workerCtx?.checkKeys(data, () => decryptedFieldsOf(marks, decryption));
       // Keep the decrypted values out of later errors. The command-line tool's context has
       // `cleanErrors` too, so this does not use `workerCtx`.
       (ctx as Partial<Pick<MessageContext, "cleanErrors">>).cleanErrors?.(
-        createErrorCleaner(marks, decryption),
+        createErrorCleaner(marks, decryption, () => ctx.envelope.data),
       );
     }
     const pendingCheck = checkDecrypted(data);
@@ -353,6 +354,16 @@ export function gdpr(
       })
     ),
   };
+}
+
+/** Lists the paths of the decrypted fields. Only declared names count, so there are few paths. */
+function decryptedFieldsOf({ graph }: Marks, { values, clear }: DecryptionResult): string[] {
+  const clearFields = new Set(clear);
+  return values.filter((field) => !clearFields.has(field)).map((field) => {
+    const names = keysOf(field).filter((key) => typeof key === "string" && graph.declares(key));
+    // A recursive schema repeats its names to any depth.
+    return [...new Set(names)].join(".");
+  });
 }
 
 function originOf(message: object): MessageOrigin | undefined {

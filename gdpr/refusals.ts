@@ -21,7 +21,7 @@ import {
 } from "../runtime/api/marks.ts";
 import type { StandardSchema } from "../runtime/api/message.ts";
 import { isMarked, marksOfValidator } from "./definition_marks.ts";
-import { hasField } from "./hidden_fields.ts";
+import { hasField, renamedKeysOf } from "./hidden_fields.ts";
 import { formatKeys, keysOf, type MarkedValue, markedValues, pathOf } from "./marked_values.ts";
 import type { Marks } from "./places.ts";
 import { registryValues, schemasOtherThan } from "./registry_marks.ts";
@@ -125,15 +125,20 @@ async function refuseUncoveredFields(
   }
 
   if (!isFirst || !origin?.hiddenFields?.length) return;
-  // An outer plugin may have removed a field.
-  const sentFields = origin.hiddenFields.filter((keys) => hasField(message.readData(), keys));
+  const sentFields: FieldKeys[] = [];
+  for (const keys of origin.hiddenFields) {
+    const newKeys = renamedKeysOf(keys);
+    if (newKeys !== undefined && !await coverage.hasAnyMark(newKeys)) continue;
+    // An outer plugin may have removed a field.
+    if (hasField(message.readData(), keys)) sentFields.push(keys);
+  }
   const hidden = await coverage.findUncovered(sentFields, (keys) => keys);
   if (hidden !== undefined) {
     throw new BabelQueueError(
       "invalid_data",
       `Cannot publish '${urn}': '${formatKeys(hidden)}' would be sent unencrypted, although the ` +
-        "schema does not declare it and handlers do not receive it. Remove the field, declare " +
-        "it, or use a schema that keeps unknown fields, such as z.looseObject()",
+        "schema does not declare it. Remove the field, declare it, or use a schema that " +
+        "keeps unknown fields, such as z.looseObject()",
     );
   }
 }
@@ -227,10 +232,14 @@ class Coverage {
     return this.#message.marks !== undefined || (await this.#loadOtherMarks()).some(Boolean);
   }
 
-  /** Returns true if any plugin marks a field of the message's URN. */
-  async hasAnyMark(): Promise<boolean> {
-    return this.#message.marks?.root !== undefined ||
-      (await this.#loadOtherMarks()).some((marks) => marks?.root !== undefined);
+  /** Returns true if any plugin marks a field of the message's URN, at or below `keys`. */
+  async hasAnyMark(keys: FieldKeys = []): Promise<boolean> {
+    const hasMark = (marks: Marks | undefined): boolean =>
+      keys.reduce(
+        (place, key) => typeof key === "number" ? place?.item(key) : place?.member(key),
+        marks?.root,
+      ) !== undefined;
+    return hasMark(this.#message.marks) || (await this.#loadOtherMarks()).some(hasMark);
   }
 
   async findUncovered<Field>(

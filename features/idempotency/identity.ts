@@ -7,10 +7,15 @@
  * queue has been renamed. Only the user knows which is right, so the message is dead-lettered
  * unless the option `key` decides.
  *
+ * A key is _incomplete_ if it shows a missing field or an object, as `order:undefined` does. The
+ * part may be optional, or unrelated messages may all share the key. So its mark names the message
+ * as the consumer: a redelivery is skipped, and another message is dead-lettered.
+ *
  * @module
  */
 
 import { BabelQueueError, NonRetriableError } from "../../core/errors.ts";
+import { orUndefined } from "../../core/thrown.ts";
 import { type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
 import type { IdempotentOptions } from "./options.ts";
 import { isUsableId, keyOfMessage } from "./store.ts";
@@ -19,9 +24,13 @@ import { isUsableId, keyOfMessage } from "./store.ts";
 export interface Identity {
   /** The key of its claim and its mark. */
   readonly id: string;
-  /** Undefined with the option `key`, whose marks count for every consumer. */
+  /** Undefined for a complete `key`, whose mark counts for every consumer. */
   readonly consumer?: number | undefined;
+  readonly isIncomplete?: boolean;
 }
+
+/** What a template makes of a missing field, and of an object. */
+const INCOMPLETE_KEY = /undefined|\[object /;
 
 /**
  * Returns a message's identity, or undefined if it has no usable id and so always runs.
@@ -34,7 +43,11 @@ export function identify(ctx: HandlerContext, key: IdempotentOptions["key"]): Id
     return { id: keyOfMessage(ctx.messageId, ctx.envelope?.meta), consumer: consumerOf(ctx) };
   }
   const userKey: unknown = key(ctx);
-  if (isUsableId(userKey)) return { id: keyOfMessage(userKey, ctx.envelope?.meta) };
+  if (isUsableId(userKey)) {
+    const id = keyOfMessage(userKey, ctx.envelope?.meta);
+    if (userKey === ctx.messageId || !INCOMPLETE_KEY.test(userKey)) return { id };
+    return { id, consumer: hashOf(nameOfMessage(ctx)), isIncomplete: true };
+  }
   throw new BabelQueueError(
     "invalid_option",
     `Cannot deduplicate message '${ctx.messageId}': the option 'key' returned ` +
@@ -49,13 +62,24 @@ function describeUnusableKey(key: unknown): string {
   return typeof key === "string" ? "a blank string" : `a value of type ${typeof key}`;
 }
 
-/**
- * Hashes the URN, the queue and the consumer group into nine digits, which Redis stores as an
- * integer. The hash is 32-bit FNV-1a over UTF-16 code units. Marks contain it, so never change it.
- */
+/** Returns a text that every delivery of a message shares: its id, or else its payload. */
+function nameOfMessage(ctx: HandlerContext): string {
+  if (isUsableId(ctx.messageId)) return ctx.messageId;
+  const printBigint = (_: string, value: unknown): unknown =>
+    typeof value === "bigint" ? String(value) : value;
+  return orUndefined(() => JSON.stringify(ctx.envelope.data, printBigint)) ?? "";
+}
+
 function consumerOf(ctx: HandlerContext): number {
   const group = isWorkerContext(ctx) ? ctx["~copyFor"] : undefined;
-  const text = `${ctx.urn}\n${ctx.queue}\n${group ?? ""}`;
+  return hashOf(`${ctx.urn}\n${ctx.queue}\n${group ?? ""}`);
+}
+
+/**
+ * Hashes a text into nine digits, which Redis stores as an integer. The hash is 32-bit FNV-1a over
+ * UTF-16 code units. Marks contain it, so never change it.
+ */
+function hashOf(text: string): number {
   let hash = 0x811c9dc5;
   for (let index = 0; index < text.length; index++) {
     hash = Math.imul(hash ^ text.charCodeAt(index), 0x01000193);
@@ -66,11 +90,19 @@ function consumerOf(ctx: HandlerContext): number {
 /** Throws if a message's mark names another consumer. A mark without one counts for everyone. */
 export function assertSameConsumer(
   ctx: HandlerContext,
-  { id, consumer }: Identity,
+  { id, consumer, isIncomplete }: Identity,
   markedBy: number | undefined,
 ): void {
   // A custom store may return the number as text, or null for none.
   if (consumer === undefined || !markedBy || Number(markedBy) === consumer) return;
+  if (isIncomplete) {
+    // The key is not quoted, because it may hold personal data.
+    throw new NonRetriableError(
+      `Cannot deduplicate message '${ctx.messageId}': its idempotency key contains 'undefined' ` +
+        "or '[object …]', and another message was handled under the same key. Check that the " +
+        `option 'key' reads the right fields. If a part is optional, add ?? "" to it`,
+    );
+  }
   throw new NonRetriableError(
     `Cannot handle message '${id}' as '${ctx.urn}' on queue '${ctx.queue}': the idempotency ` +
       "store has marked that id as handled for another URN, queue or consumer group. To run " +

@@ -7,6 +7,7 @@
 import { markBuiltInMiddleware, type Middleware, type Plugin } from "../../runtime/api/plugin.ts";
 import { repeatCheck } from "../../runtime/api/repeated_plugins.ts";
 import { runWithClaim } from "./claims.ts";
+import { withKeyCheck } from "./encrypted_keys.ts";
 import { identify } from "./identity.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
 import { watchRepeat } from "./repeat_watcher.ts";
@@ -73,7 +74,9 @@ export function idempotent(store: ClaimingStore, options: IdempotentOptions = {}
   const settings = resolveOptions(options);
   const handle: Middleware = markBuiltInMiddleware((ctx, next) => {
     try {
-      return runWithClaim(store, settings, ctx, identify(ctx, settings.key), () => next(), handle);
+      const { key } = settings;
+      const work = (): Promise<void> => key ? withKeyCheck(ctx, key, next) : next();
+      return runWithClaim(store, settings, ctx, identify(ctx, key), work, handle);
     } catch (error) {
       // The option `key` has failed, and a middleware reports a failure by rejecting.
       return Promise.reject(error);

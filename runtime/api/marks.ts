@@ -178,8 +178,7 @@ function exportHasMark(schema: StandardSchema): boolean {
       containsMark([
         orUndefined(() => jsonSchema?.input({ target: "draft-07", libraryOptions })),
         orUndefined(() => jsonSchema?.output({ target: "draft-07", libraryOptions })),
-        // A valibot schema may have no converter, but it keeps its metadata in plain objects.
-        vendor === "valibot" && schema,
+        showsMetadata(schema) && schema,
       ]);
     // zod copies a shared schema for each use, which can take exponential time. An export with
     // references is quick, but it also shows marks that every use has overridden.
@@ -190,6 +189,23 @@ function exportHasMark(schema: StandardSchema): boolean {
   return hasMark;
 }
 
+/**
+ * Returns true if `containsMark` must search the validator itself: one from valibot, which may have
+ * no converter, or one from `zod/mini`, which never has.
+ */
+export function showsMetadata(schema: StandardSchema): boolean {
+  const standard = schema["~standard"];
+  return standard.vendor === "valibot" || ("_zod" in schema && !("jsonSchema" in standard));
+}
+
+/** The internals of a zod schema, which keeps its metadata in a global registry. */
+interface ZodInternals {
+  readonly def?: { readonly type?: string };
+  readonly innerType?: unknown;
+}
+
+type ZodGlobals = { readonly __zod_globalRegistry?: { get(schema: object): unknown } };
+
 /** A recursive schema's getter may build a new schema on each call, so its search would not end. */
 const MAX_GETTER_CALLS = 10_000;
 
@@ -198,16 +214,26 @@ export function containsMark(root: object): boolean {
   // The loop also visits the values that it adds.
   const values = new Set<unknown>([root]);
   let getterCalls = 0;
+  const callGetter = (read: () => unknown): void => {
+    // A getter can be user code, such as a default value that throws outside a request.
+    if (++getterCalls <= MAX_GETTER_CALLS) values.add(orUndefined(read));
+  };
   for (const value of values) {
     if (typeof value !== "object" || value === null) continue;
     const mark = (value as Record<string, unknown>)[MARK];
     if (mark === true || (typeof mark === "string" && mark !== "")) return true;
+    const zod = (value as { readonly _zod?: ZodInternals })._zod;
+    if (zod?.def) {
+      values.add(zod.def).add((globalThis as ZodGlobals).__zod_globalRegistry?.get(value));
+      if (zod.def.type === "lazy") callGetter(() => zod.innerType);
+      continue;
+    }
     for (const key of Object.keys(value)) {
       // Every valibot schema has `~standard`, which holds no mark and must not use up the calls.
       if (key === "~standard" && "kind" in value) continue;
-      const isGetter = Object.getOwnPropertyDescriptor(value, key)?.get !== undefined;
-      if (isGetter && ++getterCalls > MAX_GETTER_CALLS) continue;
-      values.add((value as Record<string, unknown>)[key]);
+      const read = (): unknown => (value as Record<string, unknown>)[key];
+      if (Object.getOwnPropertyDescriptor(value, key)?.get) callGetter(read);
+      else values.add(read());
     }
   }
   return false;

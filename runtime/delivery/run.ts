@@ -9,6 +9,7 @@
  */
 
 import type { Clock } from "../../core/clock.ts";
+import type { KeyCheck } from "../../internal/util/clear_keys.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
 import type { BeforeMark, SaveProgress } from "../api/context.ts";
 import type { BatchCall } from "./batch_call.ts";
@@ -48,6 +49,8 @@ export class Run {
   hasEnded = false;
   /** Set for a job, to store its data before the message is marked as processed (idempotency). */
   beforeMark: BeforeMark | undefined;
+  /** Checks the `key` of each `idempotent` plugin that is running, when an inner plugin decrypts. */
+  checkKeys: KeyCheck | undefined;
   /** The first user middleware that this run has entered. */
   outermostMiddleware: object | undefined;
   /**

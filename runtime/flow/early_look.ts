@@ -9,6 +9,7 @@
  */
 
 import type { JsonObject } from "../../core/envelope.ts";
+import type { KeyCheck } from "../../internal/util/clear_keys.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { Placement } from "../delivery/active_delivery.ts";
 import { type Examination, type ExaminationRules, examine, UNREAD } from "../delivery/examine.ts";
@@ -55,11 +56,12 @@ export function examineOnArrival(
     const hasComputedKey = byKey?.key !== undefined;
     // Only a job's route has the middleware `around`, and a job can be cancelled.
     const mayBeCancelled = next.route.around !== undefined;
-    const checkKeys: Placement["checkKeys"] = (data, decrypted) =>
+    const checkKeys: KeyCheck = (data, decrypted, listFields) =>
       keyWatch.compare(
         { byKey, rateLimits },
         { ...keyedMessage, data: data as JsonObject },
-        decrypted as JsonObject,
+        decrypted,
+        listFields,
       );
     const placement = {
       key: concurrencyKey,

@@ -7,8 +7,7 @@
  */
 
 import type { JsonObject } from "../../core/envelope.ts";
-import { DependencyError } from "../../core/errors.ts";
-import { orUndefined } from "../../core/thrown.ts";
+import { checkKeyIsClear } from "../../internal/util/clear_keys.ts";
 import type { Flow, KeyedMessage, KeyOf } from "../api/flow_options.ts";
 import { normalizeComputedKey } from "../api/keys.ts";
 
@@ -20,8 +19,8 @@ export class KeyWatch {
   readonly #warn: (message: string) => void;
   /** How often each function has returned `undefined`; Infinity once it returns anything else. */
   readonly #missCounts: WeakMap<KeyOf, number> = new WeakMap();
-  /** The URNs of which a message has had the same keys after its decryption. */
-  readonly #passedUrns: Set<string> = new Set();
+  /** By URN, the encrypted fields whose decryption has changed none of a message's keys. */
+  readonly #passedFields: Map<string, Set<string>> = new Map();
 
   constructor(warn: (message: string) => void) {
     this.#warn = warn;
@@ -43,33 +42,33 @@ export class KeyWatch {
   }
 
   /**
-   * Checks that decrypting a message changes none of its keys, until one message of its URN passes.
+   * Checks that decrypting a message changes none of its keys. Fields can be optional, so the checks
+   * go on until each encrypted field has passed in a message that has every key.
    *
-   * @throws {DependencyError} if it does. The message is not at fault, so it keeps its attempts, and
-   *   waits for a corrected worker. The error prints neither key.
+   * @throws {DependencyError} if a key changes.
    */
   compare(
     { byKey, rateLimits }: Pick<Flow, "byKey" | "rateLimits">,
     encrypted: KeyedMessage,
-    decryptedData: JsonObject,
+    decryptedData: unknown,
+    listFields: () => readonly string[] = () => [],
   ): void {
-    if (this.#passedUrns.has(encrypted.urn)) return;
-    const limitsByOption = { "rateLimit.key": rateLimits, "concurrency.key": byKey ? [byKey] : [] };
-    for (const [option, limits] of Object.entries(limitsByOption)) {
-      if (!limits.some(({ key }) => key && keyDiffersFor(decryptedData, key, encrypted))) continue;
-      throw new DependencyError(
-        `Cannot handle '${encrypted.urn}': '${option}' reads an encrypted field, and sees only ` +
-          "ciphertext, so its limit would not hold; take the key from an unencrypted field",
-      );
-    }
-    this.#passedUrns.add(encrypted.urn);
+    if (byKey?.key === undefined && rateLimits.every(({ key }) => key === undefined)) return;
+    const { urn } = encrypted;
+    const fields = listFields();
+    const passedFields = this.#passedFields.get(urn);
+    if (passedFields && fields.every((field) => passedFields.has(field))) return;
+    let hasEveryKey = true;
+    const check = (keyFunction: KeyOf | undefined, option: string): void => {
+      if (keyFunction === undefined) return;
+      const keyOf = (data: unknown): string | undefined => {
+        const message = { ...encrypted, data: data as JsonObject };
+        return normalizeComputedKey(keyFunction(message), message, option);
+      };
+      if (!checkKeyIsClear(urn, option, keyOf, encrypted.data, decryptedData)) hasEveryKey = false;
+    };
+    for (const { key } of rateLimits) check(key, "'rateLimit.key'");
+    check(byKey?.key, "'concurrency.key'");
+    if (hasEveryKey) this.#passedFields.set(urn, new Set([...passedFields ?? [], ...fields]));
   }
-}
-
-function keyDiffersFor(otherData: JsonObject, keyFunction: KeyOf, message: KeyedMessage): boolean {
-  const computeKey = (candidate: KeyedMessage): string | undefined =>
-    orUndefined(() => normalizeComputedKey(keyFunction(candidate), candidate, "key"));
-  const key = computeKey(message);
-  // A random or round-robin key function also gives different keys for the same data. Rule it out.
-  return computeKey(message) === key && computeKey({ ...message, data: otherData }) !== key;
 }

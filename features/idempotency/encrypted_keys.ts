@@ -1,0 +1,31 @@
+/**
+ * Keeps the `key` of `idempotent` from reading ciphertext, under which no duplicate would be found.
+ *
+ * @module
+ */
+
+import { checkKeyIsClear } from "../../internal/util/clear_keys.ts";
+import { type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
+
+/** Calls `next`, and has `key` checked whenever an inner plugin decrypts the payload. */
+export async function withKeyCheck(
+  ctx: HandlerContext,
+  key: (ctx: HandlerContext) => string,
+  next: () => Promise<void>,
+): Promise<void> {
+  if (!isWorkerContext(ctx)) return await next();
+  const run = ctx["~run"];
+  const outerCheck = run.checkKeys;
+  // The copy keeps the fields that a middleware has added to the context.
+  const keyOf = (data: unknown): string => key(Object.assign(ctx.with(data), ctx));
+  run.checkKeys = (encrypted, decrypted) => {
+    outerCheck?.(encrypted, decrypted);
+    checkKeyIsClear(ctx.urn, "the 'key' of idempotent()", keyOf, encrypted, decrypted);
+  };
+  try {
+    await next();
+  } finally {
+    // A middleware may call its `next` again, and a plugin outside this one then decrypts again.
+    run.checkKeys = outerCheck;
+  }
+}

@@ -1,0 +1,96 @@
+/**
+ * Tests keys that are _incomplete_, such as `order:undefined`, on every store
+ * (`features/idempotency/identity.ts`).
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { BabelQueue, type HandlerContext, type JsonObject, memory } from "@bq/core";
+import { idempotent, InMemoryStore, type SqlStore, withTransaction } from "@bq/core/idempotency";
+import { bytes } from "../../fixtures/bytes.ts";
+import { URN } from "../../fixtures/client.ts";
+import { test } from "../../fixtures/harness.ts";
+import { storesOfFile } from "./stores.ts";
+
+type Key = (ctx: HandlerContext) => string;
+type Deliver = (id: string | undefined, data?: JsonObject) => Promise<"ran" | "skipped" | "dead">;
+
+const dataOf = (ctx: HandlerContext): JsonObject => ctx.data as JsonObject;
+const orderKey: Key = (ctx) => `order:${dataOf(ctx)["orderId"]}`;
+
+/** Runs `check` with a client on which `register` has installed the given handler. */
+async function withWorker(
+  register: (bq: BabelQueue, handler: () => void) => unknown,
+  check: (deliver: Deliver, bq: BabelQueue) => Promise<void>,
+): Promise<void> {
+  const bq = new BabelQueue(memory(), { queue: "shop", deadLetter: true, onEvent() {} });
+  let runs = 0;
+  register(bq, () => void runs++);
+  const deliver: Deliver = async (id, data = {}) => {
+    runs = 0;
+    const meta = { id, queue: "shop", lang: "php", schema_version: 1, created_at: 1 };
+    const envelope = { job: URN, trace_id: crypto.randomUUID(), data, meta, attempts: 0 };
+    await bq.publishRaw("shop", bytes(JSON.stringify(envelope)));
+    const { deadLettered } = await bq.consume({ waitMs: 0 });
+    return runs > 0 ? "ran" : deadLettered > 0 ? "dead" : "skipped";
+  };
+  await check(deliver, bq).finally(() => bq.close());
+}
+
+async function assertCountsForOneMessage(deliver: Deliver, bq: BabelQueue): Promise<void> {
+  assert.equal(await deliver("a"), "ran");
+  assert.equal(await deliver("a"), "skipped");
+  assert.equal(await deliver("b"), "dead");
+  assert.equal(await deliver("a"), "skipped");
+  assert.equal(await deliver("c", { orderId: 7 }), "ran");
+  assert.equal(await deliver("d", { orderId: 7 }), "skipped");
+  const [letter] = await Array.fromAsync(bq.peek("shop.dlq"));
+  const text = new TextDecoder().decode(letter!.body);
+  assert.match(text, /contains 'undefined'.*If a part is optional, add \?\?/);
+  assert.doesNotMatch(text, /order:/);
+}
+
+const options = { key: orderKey };
+const SETUPS = {
+  "idempotent": (store: SqlStore, bq: BabelQueue, handler: () => void) =>
+    bq.use(idempotent(store, options)).handle(URN, handler),
+  "withTransaction": (store: SqlStore, bq: BabelQueue, handler: () => void) =>
+    bq.handle(URN, withTransaction(store, handler, options)),
+  "withTransaction inside idempotent": (store: SqlStore, bq: BabelQueue, handler: () => void) =>
+    bq.use(idempotent(store, options)).handle(URN, withTransaction(store, handler)),
+};
+
+for (const { name, ignore, open } of await storesOfFile()) {
+  for (const [what, register] of Object.entries(SETUPS)) {
+    if (what !== "idempotent" && !name.startsWith("sql")) continue;
+    test(`${name}: an incomplete key of ${what} counts for one message`, async () => {
+      const { store, close } = await open();
+      await withWorker(
+        (bq, handler) => register(store as SqlStore, bq, handler),
+        assertCountsForOneMessage,
+      ).finally(close);
+    }, { ignore });
+  }
+}
+
+function withKey(key: Key, check: (deliver: Deliver) => Promise<void>): Promise<void> {
+  const plugin = idempotent(new InMemoryStore(), { key });
+  return withWorker((bq, handler) => bq.use(plugin).handle(URN, handler), check);
+}
+
+test("a key that prints an object is incomplete, and one that prints null is not", () =>
+  withKey(orderKey, async (deliver) => {
+    assert.equal(await deliver("a", { orderId: { id: 1 } }), "ran");
+    assert.equal(await deliver("b", { orderId: { id: 2 } }), "dead");
+    assert.equal(await deliver("c", { orderId: null }), "ran");
+    assert.equal(await deliver("d", { orderId: null }), "skipped");
+  }));
+
+test("under an incomplete key, messages without an id are told apart by their data", () =>
+  withKey(orderKey, async (deliver) => {
+    assert.equal(await deliver(undefined, { order_id: 1 }), "ran");
+    assert.equal(await deliver(undefined, { order_id: 1 }), "skipped");
+    assert.equal(await deliver(undefined, { order_id: 2 }), "dead");
+  }));

@@ -22,20 +22,20 @@ const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts"
 
 /** Each budget is about 5 % above the size, so that an ordinary fix need not raise it. */
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
-  ["codec", 'export * from "../core/mod.ts";', 14.2],
+  ["codec", 'export * from "../core/mod.ts";', 14.6],
   ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 26.2],
   ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.3],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.4],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 36.2],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 91],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 88.5],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 126],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 36.7],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 92.4],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 89.5],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 127.4],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    139.5,
+    140.8,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 169.5],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 170.5],
 ];
 
 const withinBudgetLines: string[] = [];

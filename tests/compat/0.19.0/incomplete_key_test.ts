@@ -3,7 +3,7 @@
  * hash of the message's id, here "charged". The number is frozen: never compute it again.
  *
  * @module
- * @level unit
+ * @level short
  */
 
 import { idempotent, InMemoryStore } from "@bq/core/idempotency";

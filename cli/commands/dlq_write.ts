@@ -20,7 +20,7 @@ import {
   assertNoClearMarks,
   assertNoClearText,
 } from "../files/clear_text.ts";
-import { assertStaysEncrypted, parseEditOptions } from "../files/data_changes.ts";
+import { parseEditOptions } from "../files/data_changes.ts";
 import { UsageError } from "../terminal/exit.ts";
 import {
   idArgument,
@@ -144,11 +144,10 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       // Decrypts, edits, validates and re-encrypts one payload. The edit must not silently replace
       // an encrypted value with plaintext, unless the user passed `--not-encrypted`.
       const change = (data: JsonObject, { urn, body }: FoundMessage): Promise<JsonObject> =>
-        application.withDecrypted(urn, data, async (decrypted) => {
-          const exactDecrypted = await application.withDecryptedLiterals(decrypted, data);
+        application.withDecrypted(urn, data, async (decrypted, withLiterals) => {
+          const exactDecrypted = await withLiterals();
           const exactEdited = applyEdits(withAllLiterals(exactDecrypted, body));
           const edited = withParsedNumbers(exactEdited);
-          if (!application.encrypts && !options.notEncrypted) assertStaysEncrypted(data, edited);
           await application.check(urn, edited);
           const stored = await application.encrypt(urn, edited, exactEdited);
           const stages = { original: data, decrypted, edited, stored };

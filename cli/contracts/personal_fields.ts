@@ -68,13 +68,15 @@ function verdictFromConfig(config: Config): Verdict {
       why: "marked as sensitive, but without a config bq cannot tell whether it is encrypted",
     };
   }
-  const plugin = config.plugins?.find((item) => typeof item === "object" && item.name === "gdpr");
-  // A `gdpr` plugin encrypts if it has a `publish` hook, which `encrypt: false` removes. Without
-  // the plugin, the config's `cipher` decides.
-  if (plugin === undefined ? config.cipher !== undefined : "publish" in plugin) {
+  const plugins = config.plugins?.filter((item) =>
+    typeof item === "object" && item.name === "gdpr"
+  );
+  // A `gdpr` plugin encrypts if it has a `publish` hook, which `encrypt: false` removes. Any of them
+  // may be the one for this field. Without a plugin, the config's `cipher` decides.
+  if (plugins?.length ? plugins.every((item) => "publish" in item) : config.cipher !== undefined) {
     return { encrypted: true, why: "" };
   }
-  const why = plugin
+  const why = plugins?.length
     ? "gdpr() has 'encrypt: false'"
     : "the config has no 'cipher' and no gdpr() plugin";
   return { encrypted: false, why: `marked as sensitive, but ${why}` };

@@ -21,7 +21,7 @@ import {
   withParsedNumbers,
 } from "../text/exact_numbers.ts";
 import { jsonText } from "../text/printable.ts";
-import { MASK, maskEncrypted } from "../text/secrets.ts";
+import { MASK } from "../text/secrets.ts";
 import { isWindows, shellWord } from "../text/shell.ts";
 
 /**
@@ -214,26 +214,4 @@ function removeAtPath(data: unknown, keys: readonly string[]): void {
   if (!Array.isArray(parent)) {
     if (isContainer(parent)) delete parent[key];
   } else if (/^\d+$/.test(key)) parent.splice(Number(key), 1);
-}
-
-/**
- * Throws if an edit replaces a value that looks encrypted with one that does not. Used when the
- * config has no cipher, because the new value would then be stored as plaintext.
- */
-export function assertStaysEncrypted(before: JsonObject, after: JsonObject): void {
-  const visit = (oldValue: unknown, newValue: unknown, path: string): void => {
-    if (oldValue === MASK && newValue !== undefined && newValue !== MASK) {
-      throw new Error(
-        `Cannot change ${path}: the value is encrypted, and the config has no 'cipher' to ` +
-          "encrypt the new value. If bq has mistaken plain text for ciphertext, " +
-          "pass --not-encrypted",
-      );
-    }
-    if (!isContainer(oldValue)) return;
-    for (const [key, child] of Object.entries(oldValue)) {
-      visit(child, getOwnMember(newValue, key), `${path}.${key}`);
-    }
-  };
-  // `maskEncrypted` replaces each value that looks encrypted with `MASK`.
-  visit(maskEncrypted(before), maskEncrypted(after), "data");
 }

@@ -2,8 +2,8 @@
  * Validates, encrypts and decrypts message data as the user's application would, using the
  * definitions, schemas, cipher and plugins in `bq.config.ts`.
  *
- * Encryption is done by the `gdpr` plugin, for the fields that a schema _marks_ as personal data.
- * To use it without a broker, this module calls the plugin's hooks with a minimal context.
+ * Encryption is done by the `gdpr` plugins, for the fields that a schema _marks_ as personal data.
+ * To use them without a broker, this module calls their hooks in order, with a minimal context.
  *
  * @module
  */
@@ -18,12 +18,17 @@ import {
   type Plugin,
   type PublishContext,
 } from "@bq/core";
-import { type Cipher, gdpr } from "@bq/core/gdpr";
+import { gdpr } from "@bq/core/gdpr";
 import { schema, type SchemaProvider } from "@bq/core/schema";
 import { EXIT, UsageError } from "../terminal/exit.ts";
 import { restoreLiterals, switchLongIntegers } from "../text/exact_numbers.ts";
 import { maskEncrypted, type Reveal } from "../text/secrets.ts";
-import { cipherOf, decryptLiterals, encryptLiterals } from "./encrypted_numbers.ts";
+import {
+  cipherOf,
+  type Decryption,
+  encryptLiterals,
+  withDecryptedLiterals,
+} from "./encrypted_numbers.ts";
 import type { Session } from "./session.ts";
 
 /** The config's `schemas`, and the plugin that the CLI creates to validate against them. */
@@ -40,9 +45,8 @@ export class Application {
    */
   readonly plugins: readonly (Plugin | Middleware)[];
   readonly #definitions: readonly MessageDefinition<unknown, unknown>[];
-  readonly #gdprPlugin: Plugin | undefined;
+  readonly #gdprPlugins: readonly Plugin[];
   readonly #schemas: ConfiguredSchemas | undefined;
-  readonly #cipher: Cipher | undefined;
 
   constructor(
     plugins: readonly (Plugin | Middleware)[],
@@ -52,13 +56,12 @@ export class Application {
     this.#schemas = schemas;
     this.plugins = plugins;
     this.#definitions = definitions;
-    this.#gdprPlugin = findPlugin(plugins, "gdpr");
-    this.#cipher = cipherOf(this.#gdprPlugin);
+    this.#gdprPlugins = pluginsNamed(plugins, "gdpr");
   }
 
-  /** True if the config has a `cipher` or its own `gdpr` plugin. */
+  /** True if the config has a `cipher` or a `gdpr` plugin of its own. */
   get encrypts(): boolean {
-    return this.#gdprPlugin !== undefined;
+    return this.#gdprPlugins.length > 0;
   }
 
   definitionOf(urn: string): MessageDefinition<unknown, unknown> | undefined {
@@ -110,17 +113,7 @@ export class Application {
 
   /** Returns the data decrypted, for display. */
   decrypt(urn: string, data: JsonObject): Promise<JsonObject> {
-    return this.withDecrypted(
-      urn,
-      data,
-      (plaintext) => this.withDecryptedLiterals(plaintext, data),
-    );
-  }
-
-  /** Returns `decrypted` with the number literals that the ciphertexts in `stored` contain. */
-  async withDecryptedLiterals(decrypted: JsonObject, stored: JsonObject): Promise<JsonObject> {
-    if (this.#cipher === undefined) return decrypted;
-    return await decryptLiterals(decrypted, stored, this.#cipher) as JsonObject;
+    return this.withDecrypted(urn, data, (_, withLiterals) => withLiterals());
   }
 
   /**
@@ -140,21 +133,34 @@ export class Application {
   /**
    * Calls `usePlaintext` with the decrypted data. If it rejects, the decrypted values are removed
    * from the error, because validators quote the values that they refuse.
+   *
+   * @param usePlaintext Its `withLiterals` returns the same data with the number literals that the
+   *   ciphertexts contain.
    */
   async withDecrypted<T>(
     urn: string,
     data: JsonObject,
-    usePlaintext: (plaintext: JsonObject) => Promise<T>,
+    usePlaintext: (plaintext: JsonObject, withLiterals: () => Promise<JsonObject>) => Promise<T>,
   ): Promise<T> {
+    const steps: Decryption[] = [];
+    const redactors: ((error: unknown) => unknown)[] = [];
+    // A hook gives `ctx.cleanErrors` a function that removes its decrypted values from an error.
+    const cleanErrors = (redactor: (error: unknown) => unknown): number => redactors.push(redactor);
     let plaintext = data;
-    let redact = (error: unknown): unknown => error;
-    // The hook gives `ctx.cleanErrors` a function that removes the decrypted values from an error.
-    const ctx: unknown = { urn, data, cleanErrors: (cleaner: typeof redact) => redact = cleaner };
-    await this.#gdprPlugin?.handle?.(ctx as HandlerContext, (decrypted) => {
-      plaintext = decrypted as JsonObject | undefined ?? data;
-      return Promise.resolve();
-    });
-    return await usePlaintext(plaintext).catch((error) => Promise.reject(redact(error)));
+    try {
+      for (const plugin of this.#gdprPlugins) {
+        const input = plaintext;
+        const ctx: unknown = { urn, data: input, cleanErrors };
+        await plugin.handle?.(ctx as HandlerContext, (decrypted) => {
+          plaintext = decrypted as JsonObject | undefined ?? input;
+          return Promise.resolve();
+        });
+        steps.push({ input, output: plaintext, cipher: cipherOf(plugin) });
+      }
+      return await usePlaintext(plaintext, () => withDecryptedLiterals(data, steps));
+    } catch (error) {
+      throw redactors.reduce((redacted, redact) => redact(redacted), error);
+    }
   }
 
   /** Throws unless the data can be stored as is: it is valid, and marked fields are encrypted. */
@@ -176,11 +182,13 @@ export class Application {
    */
   async encrypt(urn: string, data: JsonObject, exact: JsonObject = data): Promise<JsonObject> {
     let encrypted = data;
-    const plugin = this.#gdprPlugin && withExactEncryption(this.#gdprPlugin, exact);
-    await plugin?.publish?.({ urn, data } as PublishContext, (overrides) => {
-      encrypted = overrides?.data ?? data;
-      return Promise.resolve("");
-    });
+    for (const plugin of this.#gdprPlugins) {
+      const ctx = { urn, data: encrypted } as PublishContext;
+      await withExactEncryption(plugin, exact).publish?.(ctx, (overrides) => {
+        encrypted = overrides?.data ?? encrypted;
+        return Promise.resolve("");
+      });
+    }
     return encrypted;
   }
 }
@@ -235,8 +243,8 @@ function findUnencrypted(
   ).find((fieldPath) => fieldPath !== undefined);
 }
 
-function findPlugin(plugins: readonly (Plugin | Middleware)[], name: string): Plugin | undefined {
-  return plugins.find((plugin): plugin is Plugin =>
+function pluginsNamed(plugins: readonly (Plugin | Middleware)[], name: string): Plugin[] {
+  return plugins.filter((plugin): plugin is Plugin =>
     typeof plugin !== "function" && plugin.name === name
   );
 }
@@ -245,12 +253,12 @@ function findPlugin(plugins: readonly (Plugin | Middleware)[], name: string): Pl
 export async function loadApplication(session: Session): Promise<Application> {
   const { definitions = [], schemas, cipher, plugins: userPlugins = [] } = await session.config();
   const onWarning = (message: string): void => session.out.problem("warning", message);
-  const configuredSchemas = schemas && !findPlugin(userPlugins, "schema")
+  const configuredSchemas = schemas && pluginsNamed(userPlugins, "schema").length === 0
     ? { provider: schemas, plugin: schema(schemas, { onWarning }) }
     : undefined;
   const plugins = configuredSchemas ? [configuredSchemas.plugin, ...userPlugins] : [...userPlugins];
   if (cipher !== undefined) {
-    if (findPlugin(userPlugins, "gdpr")) {
+    if (pluginsNamed(userPlugins, "gdpr").length > 0) {
       throw new UsageError(
         "Cannot use the config: it has both 'cipher' and the gdpr plugin; remove one of them",
       );

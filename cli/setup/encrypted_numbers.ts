@@ -8,13 +8,14 @@
  * @module
  */
 
-import type { Middleware, Plugin } from "@bq/core";
+import type { JsonObject, Middleware, Plugin } from "@bq/core";
 import type { Cipher } from "@bq/core/gdpr";
 import {
   getOwnMember,
   isContainer,
   mapMembers,
   parseWithLiterals,
+  restoreLiterals,
   withParsedNumbers,
 } from "../text/exact_numbers.ts";
 import { jsonText } from "../text/printable.ts";
@@ -25,12 +26,32 @@ export function cipherOf(plugin: Plugin | Middleware | undefined): Cipher | unde
   return markRoleOf(plugin).cipher;
 }
 
+/** What one `gdpr` plugin has decrypted. */
+export interface Decryption {
+  readonly input: JsonObject;
+  readonly output: JsonObject;
+  readonly cipher: Cipher | undefined;
+}
+
+/** Returns the last step's output, with the literals of every field that a step has decrypted. */
+export async function withDecryptedLiterals(
+  stored: JsonObject,
+  steps: readonly Decryption[],
+): Promise<JsonObject> {
+  let exact = stored;
+  for (const { input, output, cipher } of steps) {
+    exact = restoreLiterals(output, exact);
+    if (cipher !== undefined) exact = await decryptLiterals(exact, input, cipher) as JsonObject;
+  }
+  return exact;
+}
+
 /**
  * Returns `decrypted` with the literals that its encrypted fields have in their plaintexts.
  *
  * @param stored The same data before the plugin decrypted it.
  */
-export async function decryptLiterals(
+async function decryptLiterals(
   decrypted: unknown,
   stored: unknown,
   cipher: Cipher,

@@ -298,7 +298,7 @@ test("without the right key, a ciphertext stays masked and cannot be replaced wi
     await shop.bq("dlq edit orders.dlq -y --set email=b@c.de", { cwd }),
     EXIT_FAILED,
   );
-  assert.match(stderr, /data\.email: the value is encrypted/);
+  assert.match(stderr, /data\.email looks encrypted/);
   assertExitCode(await shop.bq("dlq edit orders.dlq -y --set shop=8", { cwd }));
   const [{ data }] = valuesIn(await shop.bq("peek orders --json --reveal"));
   assert.deepEqual(data, { shop: 8, email: "ada@example.com" });

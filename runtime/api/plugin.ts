@@ -122,6 +122,7 @@ export interface Plugin {
    * @param queue The name of the subscribed queue.
    * @returns A wrapper that calls `subscription` in the same tick and with the same deliveries. Its
    *   `receive` must wait before it returns `[]`, because the worker calls it again immediately.
+   *   If it has no `extend`, the worker uses that of `subscription`.
    */
   subscription?(subscription: Subscription, queue: string): Subscription;
   /**

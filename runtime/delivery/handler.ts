@@ -137,7 +137,29 @@ export function wrapSubscription(
   subscription: Subscription,
   queue: string,
 ): Subscription {
-  return subscriptions.reduceRight((inner, wrap) => wrap(inner, queue), subscription);
+  return subscriptions.reduceRight(
+    (inner, wrap) => withInnerExtend(wrap(inner, queue), inner),
+    subscription,
+  );
+}
+
+/**
+ * Gives a wrapper that lacks the optional `extend` the inner one, so that leases are still renewed.
+ * The wrapper may be frozen or have private fields, so it is neither changed nor inherited from.
+ */
+function withInnerExtend(wrapper: Subscription, inner: Subscription): Subscription {
+  if (wrapper.extend !== undefined || inner.extend === undefined) return wrapper;
+  return {
+    ...wrapper,
+    maxConcurrentReceives: wrapper.maxConcurrentReceives,
+    get receiveBatchSize() {
+      return wrapper.receiveBatchSize;
+    },
+    receive: (max, waitMs) => wrapper.receive(max, waitMs),
+    settle: (batch) => wrapper.settle(batch),
+    extend: (delivery) => inner.extend!(delivery),
+    close: (options) => wrapper.close(options),
+  };
 }
 
 /** Creates the `ctx` that a run's middleware and its handler or hook receive. */

@@ -10,6 +10,7 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue, memory, type Plugin } from "@bq/core";
+import type { Subscription } from "../../../transports/kit/transport.ts";
 import { test } from "../../fixtures/harness.ts";
 import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 
@@ -114,4 +115,41 @@ for (const hook of ["subscription", "active"]) {
 test("use() refuses a plugin whose only hook is active", () => {
   const bq = new BabelQueue(memory());
   assert.throws(() => bq.use({ name: "bad", active: () => true }), { code: "invalid_option" });
+});
+
+test("a frozen wrapper with private fields and no extend() gets the inner extend()", async () => {
+  class Counting {
+    readonly #inner: Subscription;
+    constructor(inner: Subscription) {
+      this.#inner = inner;
+    }
+    get maxConcurrentReceives() {
+      return this.#inner.maxConcurrentReceives;
+    }
+    receive(max: number, waitMs: number) {
+      return this.#inner.receive(max, waitMs);
+    }
+    settle(batch: Parameters<Subscription["settle"]>[0]) {
+      return this.#inner.settle(batch);
+    }
+    close() {
+      return this.#inner.close();
+    }
+  }
+  await withClient({}, async ({ bq, clock }) => {
+    let outermost: Subscription | undefined;
+    bq.use({ name: "observer", subscription: (inner) => outermost = inner });
+    bq.use({ name: "counting", subscription: (inner) => Object.freeze(new Counting(inner)) });
+    bq.use({
+      name: "leasing",
+      subscription: (inner) =>
+        Object.assign(new Counting(inner), { extend: () => Promise.resolve(7) }),
+    });
+    let runs = 0;
+    bq.handle(URN, () => void runs++);
+    await bq.publish(URN, {});
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+    assert.equal(runs, 1);
+    assert.equal(await outermost!.extend!({} as never), 7);
+  });
 });

@@ -16,6 +16,8 @@ import { compileTerm, type Condition, readFieldValues, valuesAtPath } from "./te
 
 /** Shorter words often differ in one letter by design, as `hold` and `holds` do. */
 const MIN_LENGTH_FOR_TYPO = 5;
+/** Shorter codes often have the same letters in another order, as `SFO` and `SOF` do. */
+const MIN_LENGTH_FOR_SWAP = 4;
 
 /** The length at which a message's value is cut in a warning. */
 const MAX_QUOTED_LENGTH = 100;
@@ -123,12 +125,13 @@ function isSimilar(typed: string, actual: string): boolean {
   if (!/\p{L}/u.test(typed) || actual.length > 2 * typed.length + 1) return false;
   const [a, b] = [simplify(typed), simplify(actual)];
   if (a === b) return true;
-  if (a.length < MIN_LENGTH_FOR_TYPO) return false;
+  if (a.length < MIN_LENGTH_FOR_SWAP) return false;
   let index = 0;
   while (a[index] === b[index]) index++;
   const [restOfA, restOfB] = [a.slice(index), b.slice(index)];
-  return restOfA.replace(/^\p{L}/u, "") === restOfB || restOfB.replace(/^\p{L}/u, "") === restOfA ||
-    restOfA.replace(/^(\p{L})(\p{L})/u, "$2$1") === restOfB;
+  if (restOfA.replace(/^(\p{L})(\p{L})/u, "$2$1") === restOfB) return true;
+  return a.length >= MIN_LENGTH_FOR_TYPO &&
+    (restOfA.replace(/^\p{L}/u, "") === restOfB || restOfB.replace(/^\p{L}/u, "") === restOfA);
 }
 
 function simplify(word: string): string {

@@ -18,6 +18,8 @@ const DATA = {
   tenant: "acme",
   customer_id: 42,
   address: { country: "DE" },
+  account: { name: "Globex" },
+  airport: "SOF",
   holds: true,
   shop_id: 5,
   line1: "main",
@@ -43,6 +45,8 @@ const MISTYPED = {
   "-data.tenant:Acme": "-data.tenant:acme",
   "-data.tenant:ACM*": "-data.tenant:acme",
   "-data.tenant:acmme": "-data.tenant:acme",
+  "-data.tenant:amce": "-data.tenant:acme",
+  "-data.account.nmae:Globex": "-data.account.name:Globex",
   "data.tenant!=ACME": "-data.tenant=acme",
   "-data.tennant:acme": "-data.tenant:acme",
   "-data.tenatn:acme,globex": "-data.tenant:acme,globex",
@@ -64,6 +68,8 @@ for (const [where, intended] of Object.entries(MISTYPED)) {
 for (
   const where of [
     "-data.hold:true",
+    "-data.address.country:ED",
+    "-data.airport:SFO",
     "-data.ship_id:5",
     "-data.line2:main",
     "-data.line12:main",

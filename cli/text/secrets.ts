@@ -9,6 +9,7 @@
 
 import type { JsonObject, JsonValue } from "@bq/core";
 import { isExactNumber } from "./exact_numbers.ts";
+import { maskPrintedSecrets } from "./printed_secrets.ts";
 
 /** Returns a message's data for display, with encrypted fields either masked or decrypted. */
 export type Reveal = (
@@ -70,7 +71,7 @@ export function maskEncrypted(data: JsonObject | null): JsonObject | null {
 /** Masks ciphertexts in a raw body, even in JSON nested in a string or with PHP's `\/` escapes. */
 export function maskEncryptedText(text: string): string {
   return text.replace(
-    /(?<=")[A-Za-z0-9+/=\\]{39,}[A-Za-z0-9+/=](?=\\*")/g,
+    /(?<=")[A-Za-z0-9+/=\\]{39}[A-Za-z0-9+/=\\]*[A-Za-z0-9+/=](?=\\*")/g,
     (candidate) => isCiphertext(candidate.replace(/\\+\//g, "/")) ? MASK : candidate,
   );
 }
@@ -83,36 +84,27 @@ function maskValue(value: JsonValue | undefined): unknown {
 }
 
 /**
- * Matches a URL's login up to the last `@`, because a password may contain unescaped characters.
- * Without a scheme, it matches `user:password@` but not an install command's `npm:name@version`.
- * The placeholder `<email>` also ends a login, because grouping dead letters by error may already
- * have mistaken `password@host` for an email address and replaced it.
+ * The start of a login: a URL's `://`, or `user:` without a scheme, but not the start of an install
+ * command's `npm:name@version`.
  */
-const LOGIN = /:\/\/\S*(?:@|<email>)|(?<![^\s'"/@])(?!npm:)[^\s'"/@:]*:(?!\/\/)\S*@/g;
-/** The punctuation at the start of a `LOGIN` match, which stays visible: `://`, `:"` or `:`. */
-const LOGIN_PUNCTUATION = /^:(?:\/\/|\\*")?/;
+const LOGIN_START = /:\/\/|(?<![^\s'"/@])(?!npm:)[^\s'"/@:]*:(?!\/\/)/;
+/** The punctuation at the start of a login without a scheme, which stays visible: `:"` or `:`. */
+const LOGIN_PUNCTUATION = /^:(?:\\*")?/;
 /** The position before a JSON member, also in JSON that is quoted inside a string. */
 const JSON_MEMBER_BOUNDARY = /(?=[,{]\\*"[^\s"]*":)/;
 /**
  * The start of a URL in which a later `@` belongs to the path, and must not be masked as a login: a
  * `file:` URL, or a web URL whose host contains a dot. Without a dot, the apparent host may be the
- * start of a token that contains a slash. A port is left out of the match so that `LOGIN` still
- * sees it, because `first.last:1234/abc@` may also be a user and a password.
+ * start of a token that contains a slash. A port is left out of the match so that it can
+ * start a login, because `first.last:1234/abc@` may also be a user and a password.
  */
 const URL_WITHOUT_LOGIN =
   /\b(file:\/\/\/(?:[a-z]:(?=\/))?|https?:\/\/[\w-]+(?:\.[\w-]+)+(?:\/|(?=:\d+\/)))/i;
 /** A `name=value` pair whose name suggests a secret. The group captures `name=`. */
 const NAMED_SECRET =
-  /((?:password|passwd|secret|token|signature|sig|AccessKey|api_?key)\w*=)[^\s&;'"]+/gi;
+  /\b(?=\w*?(?:password|passwd|pwd|secret|token|sig|AccessKey|api_?key))(\w+=)(?!>[\s\\'"])[^\s&;'"]+/gi;
 /** A key or a password in a URL's query, under a name that is too common to mask elsewhere. */
 const QUERY_SECRET = /([?&](?:key|pass)=)[^\s&;'"]+/gi;
-/**
- * A JSON member whose name ends like a secret's. The second group captures the backslashes of JSON
- * that is quoted inside a string. A value with a space stays visible, because it is more likely a
- * reason, as in `"password":"is too short"`.
- */
-const JSON_SECRET =
-  /((?:password|passwd|secret|token|api[-_]?key)(\\*)": ?\2")(?!\2")\S+?(?=(?<!\\)\2")/gi;
 /**
  * A value whose name was lost when errors were grouped. A name with a digit, such as `S3_SECRET`,
  * becomes `<id>`. A value that is only a placeholder stays visible.
@@ -143,14 +135,17 @@ function tryDecode(text: string): string {
   }
 }
 
-/** Masks logins, keys and the given `secrets` in the text of an error or a warning. */
+/**
+ * Masks logins, keys and the given `secrets` in the text of an error or a warning. A stored error
+ * can have any length and content, so every pattern must take linear time.
+ */
 export function redact(text: string, secrets: Iterable<string> = []): string {
   for (const secret of secrets) text = text.replaceAll(secret, "***");
   // Look for logins in each JSON member separately, so that a match cannot span several members.
-  return text.split(JSON_MEMBER_BOUNDARY).map(maskLogins).join("")
+  text = text.split(JSON_MEMBER_BOUNDARY).map(maskLogins).join("");
+  return maskPrintedSecrets(text)
     .replace(NAMED_SECRET, "$1***")
     .replace(QUERY_SECRET, "$1***")
-    .replace(JSON_SECRET, "$1***")
     .replace(VALUE_OF_FOLDED_NAME, "$1***")
     .replace(TRUNCATED_LOGIN, "$1***");
 }
@@ -158,12 +153,29 @@ export function redact(text: string, secrets: Iterable<string> = []): string {
 function maskLogins(text: string): string {
   // `split` puts each `URL_WITHOUT_LOGIN` match at an odd index. Those parts are left unmasked.
   return text.split(URL_WITHOUT_LOGIN)
-    .map((part, index) => index % 2 === 1 ? part : part.replace(LOGIN, maskLogin))
+    .map((part, index) => index % 2 === 1 ? part : part.replace(/\S+/g, maskLoginsInWord))
     .join("");
 }
 
-function maskLogin(login: string): string {
+/** A login extends to the word's last `@`, because a password may contain unescaped characters. */
+function maskLoginsInWord(word: string): string {
+  const end = word.lastIndexOf("@") + 1;
+  const start = LOGIN_START.exec(word.slice(0, end));
+  if (start === null || start[0] === "://") return maskUrlLogin(word);
+  const punctuation = LOGIN_PUNCTUATION.exec(word.slice(start.index))?.[0] ?? "";
+  return `${word.slice(0, start.index)}${punctuation}***@${maskUrlLogin(word.slice(end))}`;
+}
+
+/**
+ * The placeholder `<email>` also ends a URL's login, because grouping dead letters by error may
+ * already have mistaken `password@host` for an email address and replaced it.
+ */
+function maskUrlLogin(word: string): string {
+  const start = word.indexOf("://");
+  const endOf = (text: string): number =>
+    word.includes(text) ? word.lastIndexOf(text) + text.length : 0;
+  const end = start < 0 ? start : Math.max(endOf("@"), endOf("<email>"));
   // The transports' hints use this placeholder to show the format of a URL.
-  if (login === "://user:password@") return login;
-  return `${LOGIN_PUNCTUATION.exec(login)?.[0] ?? ""}***@`;
+  if (end <= start || word.slice(start, end) === "://user:password@") return word;
+  return `${word.slice(0, start)}://***@${word.slice(end)}`;
 }

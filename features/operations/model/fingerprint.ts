@@ -13,8 +13,15 @@ import { digest } from "./message.ts";
  * secret's or was folded. This must cover all that `cli/text/secrets.ts` redacts. A needless match
  * only costs readability.
  */
-const MAY_QUOTE_SECRET =
-  /:\S*(?:@|<email>)|:\/\/\S*:\S+…$|<id>=|(?:pass|pwd|secret|token|key|sig)\w*(?:=|\\*["']: ?\\*["'])/i;
+const MAY_QUOTE_SECRET = new RegExp(
+  [
+    /:\S*(?:@|<email>)|:\/\/\S*:\S+…$|<id>=/,
+    /(?:(?:pass|pwd|secret|token|key|sig)\w*=|authorization[\\"'\]\s]*[:=])/,
+    /(?:pass|pwd|secret|token|key)\w*[\\"'\]\s]*[:=]>?\s*\S*(?:["'`\d]|<id>|<n>)/,
+    /<id>[\\"'\]\s]*[:=]>?\s*b?\\*["'`]/,
+  ].map(({ source }) => source).join("|"),
+  "i",
+);
 
 /** Returns the value of a `fingerprint=` term that selects exactly this cause. */
 export function fingerprintOf(cause: string): string {

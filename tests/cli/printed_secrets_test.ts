@@ -1,0 +1,107 @@
+/**
+ * Tests that errors hide secrets in their usual printed forms, but not reasons
+ * (`cli/text/printed_secrets.ts`). A _cause_ is an error as grouping has folded it.
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { maskEncryptedText, redact } from "../../cli/text/secrets.ts";
+import { fingerprintOf, isCauseDigest } from "../../features/operations/model/fingerprint.ts";
+import { foldError } from "../../features/operations/model/fold_error.ts";
+import { test } from "../fixtures/harness.ts";
+import { assertExitCode } from "./command.ts";
+import { Shop } from "./shop.ts";
+
+const MASKED = {
+  "{ user: 'app', password: 'sesame' } failed": "{ user: 'app', password: '***' } failed",
+  "{ password: sesame4 }": "{ password: *** }",
+  "login failed (password: sesame-4711)": "login failed (password: ***)",
+  "Invalid token: password: sesame4": "Invalid token: password: ***",
+  "User Id=sa;Pwd=sesame;": "User Id=sa;Pwd=***;",
+  "PASSWORD = sesame4": "PASSWORD = ***",
+  "connect(password='sesame') failed": "connect(password='***') failed",
+  '{:api_key=>"sesame"}': '{:api_key=>"***"}',
+  "[secret] => sesame4": "[secret] => ***",
+  "token=> sesame4": "token=> ***",
+  "token=sesame4&page=2": "token=***&page=2",
+  "{ S3_SECRET: 'sesame' }": "{ S3_SECRET: '***' }",
+  "Authorization: Bearer sesame": "Authorization: Bearer ***",
+  "Authorization: Bearer sk_live_sesame was refused": "Authorization: Bearer *** was refused",
+  "Authorization: SSWS a-sesame": "Authorization: SSWS ***",
+  "Authorization: sk_live_sesame": "Authorization: ***",
+  "{ authorization: 'Basic sesameAb==' }": "{ authorization: 'Basic ***' }",
+  '{\\"Authorization\\":\\"Bearer sesame.a.b\\"}': '{\\"Authorization\\":\\"Bearer ***\\"}',
+};
+
+for (const [error, masked] of Object.entries(MASKED)) {
+  test(`the secret in ${error} is hidden in the error, its cause and its filter`, () => {
+    assert.equal(redact(error), masked);
+    const cause = foldError(error);
+    assert.doesNotMatch(redact(cause), /sesame/);
+    assert.ok(isCauseDigest(fingerprintOf(cause)), `the filter quotes ${cause}`);
+  });
+}
+
+test("a quoted secret is hidden in a cause that is cut off inside it", () => {
+  const cause = foldError(`${"x".repeat(170)} password: '${"sesame".repeat(9)}'`);
+  assert.match(redact(cause), / password: '\*\*\*…$/);
+});
+
+const REASONS = [
+  "password: Required",
+  "password: Too small: expected string to have 8 characters",
+  "Invalid token: jwt expired",
+  "cannot refresh token: 401 Unauthorized",
+  "{ password: 'is too short' }",
+  "{ password: '' }",
+  "Authorization: Bearer token is missing",
+  "Authorization: Required",
+  "exited with signal = SIGTERM",
+];
+
+for (const reason of REASONS) {
+  test(`the reason ${reason} stays visible in the error and its cause`, () => {
+    assert.equal(redact(reason), reason);
+    assert.equal(redact(foldError(reason)), foldError(reason));
+  });
+}
+
+// These tests read no clock. At this length, a pattern that rescans the rest of the text from each
+// repetition takes about 10^11 steps, and so would not finish.
+const LENGTH = 1_000_000;
+const REPEATED = [
+  "a://",
+  "/a:",
+  "sig",
+  "token:",
+  "token:\\",
+  "token ",
+  "authorization:",
+  " ",
+  "\\",
+];
+
+for (const part of REPEATED) {
+  test(`redact() takes linear time for a text that repeats '${part}'`, () => {
+    const text = `@ token${part.repeat(LENGTH / part.length)}`;
+    assert.ok(redact(`${text} password: 'sesame'`).endsWith(" password: '***'"));
+    assert.ok(redact(`${text}<email> a:b@c`).endsWith(" ***@c"));
+  });
+}
+
+test("a word of ten million characters does not overflow a pattern's stack", () => {
+  const word = "x".repeat(10_000_000);
+  assert.equal(redact(`password: '${word}'`), "password: '***'");
+  assert.equal(redact(`password: 1${word}`), "password: ***");
+  assert.equal(redact(`Authorization: ${word}`), "Authorization: ***");
+  assert.equal(maskEncryptedText(`"${word}"`).length, word.length + 2);
+});
+
+test("dlq ls, show and groups finish for an error that repeats a://", async () => {
+  const shop = await new Shop().fail({ fault: "a://".repeat(LENGTH / 4) });
+  for (const command of ["ls", "show", "groups", "ls --json"]) {
+    assert.match(assertExitCode(await shop.bq(`dlq ${command} orders.dlq`)).stdout, /a:\/\/a:/);
+  }
+});

@@ -6,6 +6,7 @@
  */
 
 import { looksLikeTimestamp } from "./clock.ts";
+import { MAX_NAME_LENGTH, truncateText } from "./shorten.ts";
 
 /** The kind of failure that a {@linkcode BabelQueueError} reports. */
 export type ErrorCode =
@@ -259,7 +260,7 @@ function checkDelay(action: string, delayMs: unknown): void {
 }
 
 function describeNonNumber(value: unknown): string {
-  if (typeof value === "string") return `the string '${value}'`;
+  if (typeof value === "string") return `the string '${truncateText(value, MAX_NAME_LENGTH)}'`;
   if (value === undefined || value === null) return String(value);
   if (value instanceof Date) return "a Date";
   return typeof value === "object" ? "an object" : `a ${typeof value}`;

@@ -6,6 +6,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { MAX_MESSAGE_LENGTH, MAX_NAME_LENGTH, truncateText } from "../../core/shorten.ts";
 import { withoutSecrets } from "./secrets.ts";
 import { escapeInvisible, slipOf } from "./typed_text.ts";
 import { isObject } from "../../core/fold.ts";
@@ -33,10 +34,13 @@ const BULLMQ_EQUIVALENTS: Readonly<Record<string, string>> = {
 /** Any string given for these options may be a password, so errors never show it. */
 const SECRET_OPTION_NAME = /(credentials|password|secrets?|token|cipher|sasl|bypass)$/i;
 
+/** An error quotes at most this many characters of a value. */
+const MAX_QUOTED_LENGTH = 100;
+
 const MAX = Number.MAX_SAFE_INTEGER;
 
 /**
- * Throws the error for an invalid option value. Text that looks like a secret is redacted.
+ * Throws the error for an invalid option value. Secrets are redacted, and long text is shortened.
  *
  * @param name The option's name. If it suggests a secret, a string value is hidden entirely.
  * @param value The invalid value.
@@ -46,20 +50,26 @@ const MAX = Number.MAX_SAFE_INTEGER;
 export function refuseOption(name: string, value: unknown, bound: string): never {
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${name}' to ${describeValue(name, value)}: it must be ${bound}`,
+    `Cannot set option '${truncateText(name, MAX_NAME_LENGTH)}' to ${
+      describeValue(name, value)
+    }: ` +
+      `it must be ${bound}`,
   );
 }
 
 function describeValue(name: string, value: unknown): string {
   if (typeof value === "string") {
-    const isSecret = value !== "" && SECRET_OPTION_NAME.test(name);
-    return isSecret ? "a string" : `'${escapeInvisible(withoutSecrets(value))}'`;
+    if (value !== "" && SECRET_OPTION_NAME.test(name)) return "a string";
+    // Redact more than is quoted, because the start of a secret may not look like one.
+    const redacted = withoutSecrets(truncateText(value, MAX_MESSAGE_LENGTH));
+    const quoted = `'${escapeInvisible(truncateText(redacted, MAX_QUOTED_LENGTH))}'`;
+    return value.length > MAX_QUOTED_LENGTH ? `${quoted} (${value.length} characters)` : quoted;
   }
   if (typeof value === "object" && value !== null) {
     return Array.isArray(value) ? "an array" : "an object";
   }
   if (typeof value === "function") return "a function";
-  return String(value);
+  return truncateText(String(value), MAX_QUOTED_LENGTH);
 }
 
 /** Hints at the real problem when a value such as `"5"` comes from an environment variable. */
@@ -177,9 +187,8 @@ export function checkOptions<Options>(
         : "";
       throw new BabelQueueError(
         "invalid_option",
-        `Cannot set option '${prefix}${name}': unknown option; valid options are ${
-          Object.keys(checks).join(", ")
-        }${bullmqHint}`,
+        `Cannot set option '${truncateText(prefix + name, MAX_NAME_LENGTH)}': unknown option; ` +
+          `valid options are ${Object.keys(checks).join(", ")}${bullmqHint}`,
       );
     }
   }

@@ -6,6 +6,7 @@
  * @module
  */
 
+import { MAX_NAME_LENGTH, truncateText } from "../../core/shorten.ts";
 import { isBlank, trimAscii } from "../../core/blank.ts";
 import { BabelQueueError, InvalidPayloadError } from "../../core/errors.ts";
 import type { JsonObject } from "../../core/envelope.ts";
@@ -98,13 +99,17 @@ export function defineMessage<Input, Output>(
   if (trimAscii(urn) !== urn) {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot define message '${urn}': the URN must not begin or end with whitespace`,
+      `Cannot define message '${
+        truncateText(urn, MAX_NAME_LENGTH)
+      }': the URN must not begin or end with whitespace`,
     );
   }
   if (!isStandardSchema(schema)) {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot define message '${urn}': the schema is not a Standard Schema`,
+      `Cannot define message '${
+        truncateText(urn, MAX_NAME_LENGTH)
+      }': the schema is not a Standard Schema`,
     );
   }
   return Object.freeze({ urn, schema, ...checkOptions(options, { queue: plainName }) });

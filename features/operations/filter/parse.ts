@@ -6,6 +6,7 @@
  * @module
  */
 
+import { MAX_NAME_LENGTH, truncateText } from "../../../core/shorten.ts";
 import { refuseOption } from "../../../internal/util/option_checks.ts";
 import { FilterError } from "./error.ts";
 import {
@@ -176,7 +177,7 @@ class Parser {
     const lowerName = name.value.toLowerCase();
     const field = ALIASES.get(lowerName) ?? FIELDS.find((fieldName) => fieldName === lowerName);
     if (field === undefined) {
-      this.#fail(name, `'${name.value}' is not a field; ${suggestField(name.value)}`);
+      this.#fail(name, `${quoted(name.value)} is not a field; ${suggestField(name.value)}`);
     }
     const emptySegment = path.find(({ start, end }) => start === end);
     if (emptySegment) this.#fail(emptySegment, "a name must follow the dot");
@@ -228,14 +229,14 @@ class Parser {
     if (field === "age") {
       if (!isComparison) this.#fail(operatorToken, "'age' takes > or <, as in age>1h");
       if ((durationOf(value) ?? momentOf(value, 0)) !== undefined) return;
-      this.#fail(valueToken, `'${value}' is not a duration; write 30s, 15m, 1h30m, 2d or 1w`);
+      this.#fail(valueToken, `${quoted(value)} is not a duration; write 30s, 15m, 1h30m, 2d or 1w`);
     }
     if (field === "due") {
       if (!isComparison) this.#fail(operatorToken, "'due' takes > or <, as in due<1h");
       if ((durationOf(value) ?? momentOf(value, 0)) !== undefined) return;
       this.#fail(
         valueToken,
-        `'${value}' is not a duration or time; write 15m, 2d, 2030-01-31, or a time with a ` +
+        `${quoted(value)} is not a duration or time; write 15m, 2d, 2030-01-31, or a time with a ` +
           "time zone, such as 2030-01-31T09:00Z",
       );
     }
@@ -246,10 +247,13 @@ class Parser {
       );
     }
     if ((isComparison || field === "attempts") && parseJsonNumber(value) === undefined) {
-      this.#fail(valueToken, `'${value}' is not a number`);
+      this.#fail(valueToken, `${quoted(value)} is not a number`);
     }
     if (field === "state" && !STATES.includes(value)) {
-      this.#fail(valueToken, `'${value}' is not a state; the states are ${STATES.join(", ")}`);
+      this.#fail(
+        valueToken,
+        `${quoted(value)} is not a state; the states are ${STATES.join(", ")}`,
+      );
     }
   }
 
@@ -286,6 +290,10 @@ class Parser {
   #fail({ start, end }: Token, reason: string): never {
     throw new FilterError(this.#text, start, end - start, reason);
   }
+}
+
+function quoted(value: string): string {
+  return `'${truncateText(value, MAX_NAME_LENGTH)}'`;
 }
 
 /** Suggests the field closest to a misspelled name, or else lists all fields. */

@@ -5,9 +5,11 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { orUndefined } from "../../core/thrown.ts";
+import { assertNotTooDeep } from "./depth.ts";
 import { isObject, type JsonSchema, type TypeName, typesOf } from "./json_schema.ts";
 import { markOf } from "./marks.ts";
-import { parseSchema } from "./provider.ts";
+import { parseSchema, refuse } from "./provider.ts";
 
 /**
  * Generates a TypeScript module with a message definition for each URN. Each definition is typed
@@ -17,7 +19,7 @@ import { parseSchema } from "./provider.ts";
  * @param schemas The schemas by URN, in output order.
  * @returns The module's source. It embeds the schemas, so it needs no other files at run time.
  * @throws {BabelQueueError} `invalid_option` if two URNs map to the same identifier, a URN yields
- *   no identifier, or a schema is not an object.
+ *   no identifier, or a schema is not an object, is nested too deeply or contains itself.
  *
  * @example
  * ```ts
@@ -44,6 +46,7 @@ export function contractsModule(schemas: Readonly<Record<string, JsonSchema>>): 
   const typeImport = needsAlias ? `MessageDefinition as ${definitionType}` : definitionType;
   const declarations = Object.entries(schemas).map(([urn, rawSchema]) => {
     const schema = parseSchema(rawSchema, `'${urn}'`);
+    assertCanEmbed(schema, `the schema of '${urn}'`);
     const name = urnToIdentifier(urn);
     const conflictingUrn = urnsByName.get(name);
     if (name === "" || conflictingUrn !== undefined) {
@@ -78,6 +81,13 @@ import { defineMessage, type ${typeImport} } from "@bq/core";
 import { standardSchema } from "@bq/core/schema";
 
 ${declarations.join("\n")}`;
+}
+
+/** Checks the depth again as JSON, because the module repeats a shared object in every place. */
+function assertCanEmbed(schema: JsonSchema, what: string): void {
+  const json = orUndefined(() => JSON.stringify(schema)) ??
+    refuse(what, "it cannot be written as JSON; if it contains itself, use $ref instead");
+  assertNotTooDeep(JSON.parse(json), what);
 }
 
 /** Turns `urn:babel:orders:created` into `OrdersCreated`. Returns `""` if there are no words. */

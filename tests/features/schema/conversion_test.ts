@@ -489,3 +489,17 @@ test("contractsModule() escapes URNs, descriptions and property names, so that t
   const types = contractsModule({ [URN]: withoutConst });
   assert.ok(types.includes('readonly "\\"]: 1; }; alert(1); type X = { [\\"'), types);
 });
+
+test("contractsModule() refuses a schema that is nested too deeply, or contains itself", () => {
+  const levels: JsonSchema[] = [{}];
+  while (levels.length < 3_000) levels.push({ type: "array", items: levels.at(-1)! });
+  const cyclic: Record<string, unknown> = { type: "array" };
+  cyclic["items"] = cyclic;
+  // In the second schema, the lower half is also reachable by a short path.
+  for (const schema of [levels.at(-1)!, { ...levels.at(-1), examples: [levels[1_500]] }, cyclic]) {
+    assert.throws(() => contractsModule({ [URN]: schema }), {
+      code: "invalid_option",
+      message: /use \$ref instead$/,
+    });
+  }
+});

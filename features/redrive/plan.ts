@@ -18,7 +18,7 @@ import { queueNameOf, resolveOriginQueue } from "./home.ts";
 import type { ResolvedOptions } from "./options.ts";
 import type { RedriveItem, SkipReason } from "./result.ts";
 import type { TargetCheck } from "./targets.ts";
-import { findExceededLimit } from "../../core/limits.ts";
+import { findLimitOfRecord } from "../../core/stored_limits.ts";
 
 /**
  * Plans one message of the dead-letter queue `from`. Unless the result has `skipped`, the caller
@@ -32,7 +32,7 @@ export async function plan(
   { select, toQueue, dryRun, limits }: ResolvedOptions,
   checkTarget: TargetCheck,
 ): Promise<RedriveItem> {
-  const isTooLarge = findExceededLimit(message.body, limits) !== null;
+  const isTooLarge = findLimitOfRecord(message.body, limits) !== null;
   // An oversized body must not be parsed, so an empty one stands in for it.
   const reader = readEnvelope(isTooLarge ? "" : message.body);
   const body = reader.validate();

@@ -33,7 +33,7 @@ import type { WarningCode } from "../api/events.ts";
 import { crashVerdict, neverSettledError, type Suspicion } from "../isolation/verdict.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { HandlerRoute, Router } from "../api/router.ts";
-import { findExceededLimit } from "../../core/limits.ts";
+import { findLimitOfDelivery } from "../../core/stored_limits.ts";
 import { frameOfBytes } from "../../core/routing_fields.ts";
 import type { ResolvedOptions, RetryOptions } from "../api/options.ts";
 
@@ -135,7 +135,7 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
     const message = { ...UNREAD, reconciled: reconcile(null, brokerCounters) };
     return { message, next, warnings: NO_WARNINGS };
   }
-  const exceededLimit = findExceededLimit(bytes, rules.options.limits);
+  const exceededLimit = findLimitOfDelivery(bytes, rules.options.limits);
   if (exceededLimit !== null) {
     // The body is too costly to parse. To identify the message anyway, take its URN and id from its
     // _frame_, the few bytes before and after `data`.

@@ -100,6 +100,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "routing_fields.ts",
     "scan.ts",
     "splice.ts",
+    "stored_limits.ts",
     "text.ts",
     "shorten.ts",
     "thrown.ts",

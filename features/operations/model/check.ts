@@ -5,7 +5,8 @@
  * @module
  */
 
-import { type BodyLimits, DEFAULT_LIMITS, findExceededLimit } from "../../../core/limits.ts";
+import { type BodyLimits, DEFAULT_LIMITS } from "../../../core/limits.ts";
+import { findLimitOfRecord } from "../../../core/stored_limits.ts";
 import { readEnvelope } from "../../../core/reading.ts";
 import { encodeUtf8 } from "../../../core/text.ts";
 import { resolveLimits } from "../../../runtime/api/options.ts";
@@ -57,7 +58,7 @@ export function checkEnvelope(
   limits?: BodyLimits,
 ): readonly EnvelopeFault[] {
   const bytes = typeof body === "string" ? encodeUtf8(body) : body;
-  const limitViolation = findExceededLimit(bytes, resolveLimits(limits, DEFAULT_LIMITS));
+  const limitViolation = findLimitOfRecord(bytes, resolveLimits(limits, DEFAULT_LIMITS));
   if (limitViolation !== null) return [{ rule: "C44", message: limitViolation, level: "error" }];
   const reading = readEnvelope(body);
   const validation = reading.validate();

@@ -18,7 +18,8 @@ import { unicodeEscape } from "../../../core/hex.ts";
 import { fromBase64, toBase64Text } from "../../../core/base64.ts";
 import { isObject } from "../../../core/fold.ts";
 import { sanitizeHeaders } from "../../../core/headers.ts";
-import { type BodyLimits, DEFAULT_LIMITS, hasTooManyValues } from "../../../core/limits.ts";
+import { type BodyLimits, DEFAULT_LIMITS } from "../../../core/limits.ts";
+import { findLimitOfRecord } from "../../../core/stored_limits.ts";
 import { decodeUtf8, encodeUtf8 } from "../../../core/text.ts";
 import { messageOf } from "../../../core/thrown.ts";
 import { checkEnvelope } from "./check.ts";
@@ -88,7 +89,8 @@ export function readLine(
   // Parsing needs many times the memory of the text, so limit the number of values first. An
   // exported body is a single string, and counts as one value.
   const maxValues = Math.max(limits.maxValues, DEFAULT_LIMITS.maxValues);
-  if (text.length > maxValues && hasTooManyValues(encodeUtf8(text), { maxValues })) {
+  const valueLimit = { maxValues, maxBytes: Infinity, maxNesting: Infinity };
+  if (text.length > maxValues && findLimitOfRecord(encodeUtf8(text), valueLimit) !== null) {
     refuse(`the entry has more than ${maxValues} JSON values, which exceeds limits.maxValues`);
   }
   let line: unknown;

@@ -11,7 +11,8 @@ import { MAX_NESTING } from "../../../core/contract.ts";
 import type { JsonObject } from "../../../core/envelope.ts";
 import { isObject, ownProperty, urnOrEmpty } from "../../../core/fold.ts";
 import { describeVersion, versionGate } from "../../../core/version_gate.ts";
-import { type BodyLimits, findExceededLimit } from "../../../core/limits.ts";
+import type { BodyLimits } from "../../../core/limits.ts";
+import { findLimitOfRecord } from "../../../core/stored_limits.ts";
 import { mayHoldLongInteger, parseExactly } from "../../../core/numbers.ts";
 import { readEnvelope, type Validation } from "../../../core/reading.ts";
 import { nestsTooDeep } from "../../../core/scan.ts";
@@ -119,7 +120,7 @@ export class ParsedMessage {
   constructor(queue: string, stored: RawMessage, limits: Required<BodyLimits>) {
     this.queue = queue;
     this.stored = stored;
-    this.#limitViolation = findExceededLimit(stored.body, limits);
+    this.#limitViolation = findLimitOfRecord(stored.body, limits);
     this.text = this.#limitViolation === null ? decodeUtf8Lossy(stored.body) : "";
     this.parsed = tryParseJson(this.text);
     this.deadLetter = toDeadLetter(ownProperty(this.parsed, "dead_letter")) ??

@@ -12,6 +12,7 @@
  * @module
  */
 
+import { BIGINT_MARK, SOURCE_LANG } from "./contract.ts";
 import { endOfString } from "./scan.ts";
 import { orUndefined } from "./thrown.ts";
 
@@ -248,4 +249,9 @@ export function replaceNumbers(
       for (const key of Object.keys(parent)) visit(parent, key);
     }
   }
+}
+
+/** Returns true if a message's long integers that print alike were published as numbers. */
+export function mayHoldLongNumbers(meta: Readonly<Record<string, unknown>>): boolean {
+  return meta["lang"] === SOURCE_LANG && meta[BIGINT_MARK] !== true;
 }

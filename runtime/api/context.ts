@@ -13,10 +13,10 @@
  * @module
  */
 
-import { mayHoldLongNumbers } from "../delivery/long_integers.ts";
 import type { Envelope, JsonObject } from "../../core/envelope.ts";
 import { bypassExternalEffects, isReplay, recordHeaders } from "../../core/headers.ts";
 import type { BodyLimits } from "../../core/limits.ts";
+import { mayHoldLongNumbers } from "../../core/numbers.ts";
 import type { BabelQueueEvent } from "./events.ts";
 import { keyOfDelivery } from "./keys.ts";
 import type { MessageDefinition } from "./message.ts";

@@ -34,6 +34,7 @@
  * @module
  */
 
+import type { KeyCheck } from "../../internal/util/clear_keys.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
 import type { Outcome } from "./decide.ts";
 import type { EventSubject } from "../api/events.ts";
@@ -63,7 +64,7 @@ export interface Placement {
   /** The message's key for each rate limit. Absent or empty without limits or a handler to run. */
   readonly limitKeys?: readonly (string | undefined)[];
   /** Throws if decrypting the payload changes one of the message's keys. */
-  readonly checkKeys?: ((encrypted: unknown, decrypted: unknown) => void) | undefined;
+  readonly checkKeys?: KeyCheck | undefined;
   /** True for a job, whose run may finish immediately because the job was cancelled. */
   readonly mayBeCancelled?: boolean;
   /** Set if the message is to wait for a batch. */

@@ -9,16 +9,16 @@
  * @module
  */
 
-import { BIGINT_MARK, CORE_META, SOURCE_LANG } from "../../core/contract.ts";
+import { CORE_META } from "../../core/contract.ts";
 import type { JsonObject } from "../../core/envelope.ts";
-import { parseExactly, printsAlike, replaceNumbers } from "../../core/numbers.ts";
+import {
+  mayHoldLongNumbers,
+  parseExactly,
+  printsAlike,
+  replaceNumbers,
+} from "../../core/numbers.ts";
 import { validateBody, type Validation } from "../../core/reading.ts";
 import { textOf } from "../../core/text.ts";
-
-/** Returns true if a message's long integers that print alike were published as numbers. */
-export function mayHoldLongNumbers(meta: Readonly<Record<string, unknown>>): boolean {
-  return meta["lang"] === SOURCE_LANG && meta[BIGINT_MARK] !== true;
-}
 
 /**
  * Reads a body for a handler.

@@ -102,7 +102,7 @@ const URL_WITHOUT_LOGIN =
   /\b(file:\/\/\/(?:[a-z]:(?=\/))?|https?:\/\/[\w-]+(?:\.[\w-]+)+(?:\/|(?=:\d+\/)))/i;
 /** A `name=value` pair whose name suggests a secret. The group captures `name=`. */
 const NAMED_SECRET =
-  /\b(?=\w*?(?:password|passwd|pwd|secret|token|sig|AccessKey|api_?key))(\w+=)(?!>[\s\\'"])[^\s&;'"]+/gi;
+  /\b(?=\w*?(?:password|passwd|pwd|secret|token|sig|AccessKey|api_?key))(\w+=)(?!>(?:\s|\\*['"]))[^\s&;'"]+/gi;
 /** A key or a password in a URL's query, under a name that is too common to mask elsewhere. */
 const QUERY_SECRET = /([?&](?:key|pass)=)[^\s&;'"]+/gi;
 /**

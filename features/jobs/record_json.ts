@@ -8,15 +8,19 @@
  * @module
  */
 
+import { resolveBigint } from "../../core/writable.ts";
+
 const RAW_JSON = JSON as unknown as { rawJSON(text: string): unknown };
 const STORED_BIGINT = /^(-?\d+)E0$/;
 
 /** Serializes a handler's value, with its `toJSON` methods applied. */
 export function stringifyValue(value: unknown): string | undefined {
-  return JSON.stringify(
-    value,
-    (_, member) => typeof member === "bigint" ? toStored(member) : member,
-  );
+  return JSON.stringify(value, function (this: Record<string, unknown>, name, member) {
+    // `member` has been through `BigInt.prototype.toJSON`, if there is one, which may have rounded it.
+    const original = typeof member === "number" ? this[name] : undefined;
+    const json = typeof original === "bigint" ? resolveBigint(original, name) : member;
+    return typeof json === "bigint" ? toStored(json) : json;
+  });
 }
 
 /** Serializes data that holds only JSON values and bigints, such as a record or a status. */

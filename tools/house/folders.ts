@@ -104,6 +104,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "text.ts",
     "shorten.ts",
     "thrown.ts",
+    "writable.ts",
     "uuid.ts",
     "version_gate.ts",
   ],

@@ -50,6 +50,22 @@ test("a bigint beyond 2^53 stays a bigint, and a smaller one becomes a number", 
     assert.deepEqual((await jobs.status(id))?.progress, { id: -LONG_ID });
   }));
 
+test("a BigInt.prototype.toJSON that returns a number does not round a result", () =>
+  withJobs({}, async ({ jobs, run }) => {
+    const prototype = BigInt.prototype as { toJSON?: (this: bigint) => unknown };
+    prototype.toJSON = function (): number {
+      return Number(this);
+    };
+    try {
+      jobs.handle(JOB, () => ({ id: LONG_ID + 1n, rows: 12n }));
+      const id = await jobs.publish(JOB, {});
+      await run();
+      assert.deepEqual(await jobs.result(id), { id: LONG_ID + 1n, rows: 12 });
+    } finally {
+      delete prototype.toJSON;
+    }
+  }));
+
 test("a list of undefined, as from Promise.all(), is stored as a list of null", () =>
   withJobs({}, async ({ jobs, run }) => {
     jobs.handle(JOB, () => [undefined, undefined]);

@@ -61,12 +61,20 @@ function isSuspect({ parent, location, exact }: PlacedInteger, output: unknown):
     (typeof value === "number" && value !== Number(exact));
 }
 
-/** Returns true if the output has the object around a location, but without the next field. */
+/**
+ * Returns true if the output has the object around a location, but without the next field. An empty
+ * object inside the output does not count, because it may be a fallback, as in `.catch({})`.
+ */
 function isStripped({ key, outer }: Location, output: unknown): boolean {
   const container = valueAt(output, outer);
   if (container === undefined) return outer !== undefined && isStripped(outer, output);
-  return typeof container === "object" && container !== null && !Array.isArray(container) &&
-    !(key in container);
+  if (typeof container !== "object" || container === null || Array.isArray(container)) return false;
+  return !(key in container) && (outer === undefined || hasMember(container));
+}
+
+function hasMember(object: object): boolean {
+  for (const _ in object) return true;
+  return false;
 }
 
 /** Runs the schema with other values for `integers`. Returns undefined if it has none, or throws. */

@@ -103,6 +103,12 @@ const FITTED = [
     expected: { a: Number(ALIKE), b: Number(ALIKE), c: [Number(ALIKE)], d: { e: Number(ALIKE) } },
   },
   {
+    what: "a record that has an empty fallback, next to an object that strips every field",
+    data: `{"a":{"small":1,"large":${ALIKE}},"b":{"id":${LOSSY}}}`,
+    schema: z.object({ a: z.record(z.string(), z.number()).catch({}), b: z.object({}) }),
+    expected: { a: { small: 1, large: Number(ALIKE) }, b: {} },
+  },
+  {
     what: "fallbacks that are not for the type, and a stripped field",
     data: `{"a":${LOSSY},"b":${LOSSY},"c":${LOSSY},"d":${LOSSY}}`,
     schema: z.object({
@@ -165,6 +171,12 @@ const REFUSED = [
     data: `{"id":${LOSSY}}`,
     schema: v.object({ id: v.fallback(v.number(), 0) }),
     violation: /^id: .*'bigint: false'/,
+  },
+  {
+    what: "an id in a record that a fallback would empty",
+    data: `{"ids":{"a":${LOSSY}}}`,
+    schema: v.object({ ids: v.fallback(v.record(v.string(), v.number()), {}) }),
+    violation: /^ids\.a: .*'bigint: false'/,
   },
   {
     what: "an id that a fallback would replace, next to a field that refuses numbers",

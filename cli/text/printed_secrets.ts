@@ -11,7 +11,8 @@
  */
 
 /** The end of a secret's name. */
-const NAME = /password|passwd|pwd|secret|token|authorization|(?:api|access|secret|private)[-_]?key/;
+const NAME =
+  /pass(?:word|wd|phrase)|\bpass|pwd|secret|token|authorization|(?:api|access|secret|private)[-_]?key/;
 /** The name's closing quote or bracket, if any, and `:`, `=` or `=>`. */
 const SEPARATOR = /(?:\\{0,15}["'])?\]?\s*(?::|=>|=(?!>))\s*/;
 /** A character of a value without quotes. */

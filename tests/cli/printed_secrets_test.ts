@@ -16,6 +16,8 @@ import { Shop } from "./shop.ts";
 
 const MASKED = {
   "{ user: 'app', password: 'sesame' } failed": "{ user: 'app', password: '***' } failed",
+  "auth: { user: 'app', pass: 'sesame' }": "auth: { user: 'app', pass: '***' }",
+  "{ passphrase: 'sesame' }": "{ passphrase: '***' }",
   "{ password: sesame4 }": "{ password: *** }",
   "login failed (password: sesame-4711)": "login failed (password: ***)",
   "Invalid token: password: sesame4": "Invalid token: password: ***",
@@ -58,6 +60,7 @@ const REASONS = [
   "{ password: '' }",
   "Authorization: Bearer token is missing",
   "Authorization: Required",
+  "{ bypass: 'cache', pass: 2 }",
   "exited with signal = SIGTERM",
 ];
 

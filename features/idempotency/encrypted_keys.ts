@@ -16,8 +16,13 @@ export async function withKeyCheck(
   if (!isWorkerContext(ctx)) return await next();
   const run = ctx["~run"];
   const outerCheck = run.checkKeys;
-  // The copy keeps the fields that a middleware has added to the context.
-  const keyOf = (data: unknown): string => key(Object.assign(ctx.with(data), ctx));
+  const keyOf = (data: unknown): string => {
+    // The copy keeps the fields that a middleware has added to the context.
+    const probe = Object.assign(ctx.with(data), ctx);
+    // The envelope always holds the ciphertext, so a key that reads it there must change too.
+    Object.defineProperty(probe, "envelope", { get: () => ({ ...ctx.envelope, data }) });
+    return key(probe);
+  };
   run.checkKeys = (encrypted, decrypted) => {
     outerCheck?.(encrypted, decrypted);
     checkKeyIsClear(ctx.urn, "the 'key' of idempotent()", keyOf, encrypted, decrypted);

@@ -101,6 +101,7 @@ const IDEMPOTENCY_SETUPS: readonly [what: string, plugins: () => Plugin[], runs:
   ["an encrypted field", () => [byEmail(), encryption()], 0],
   ["the whole payload", () => [once((data) => JSON.stringify(data)), encryption()], 0],
   ["an encrypted field, outside another", () => [byEmail(), byId(), encryption()], 0],
+  ["the envelope", () => [once((_, ctx) => ctx.envelope.data["email"]), encryption()], 0],
   ["an unencrypted field", () => [byId(), encryption()], 1],
   ["a decrypted field", () => [encryption(), byEmail()], 1],
 ];

@@ -11,10 +11,12 @@ import {
   hasBodyStart,
   KEPT_MS,
   type MinuteCount,
+  type ReplacementResult,
   type StoredPause,
   type StoredTimer,
   type TimerClaim,
   type TimerCount,
+  type TimerReplacement,
   type TimerSwap,
   type TimerVersion,
   type WorkerReport,
@@ -55,6 +57,15 @@ export class MemoryCompanionStore implements CompanionStore {
         this.#set({ ...timer, data: new Uint8Array(timer.data) });
       }
       return applies;
+    }));
+  }
+
+  replace(entries: readonly TimerReplacement[]): Promise<readonly ReplacementResult[]> {
+    return Promise.resolve(entries.map(({ timer, otherId, bodyStart }) => {
+      const holders = [this.#timersById.get(timer.id), this.#timersById.get(otherId)] as const;
+      const isStored = holders.every((holder) => !holder || hasBodyStart(holder.data, bodyStart));
+      if (isStored) this.#set({ ...timer, data: new Uint8Array(timer.data) });
+      return { isStored, holders };
     }));
   }
 

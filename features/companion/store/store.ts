@@ -52,6 +52,27 @@ export interface TimerSwap {
   readonly "~replacesAlike"?: { readonly bodyStart: string; readonly otherId: string };
 }
 
+/** A write that may overwrite only timers of its own kind, whatever their versions. */
+export interface TimerReplacement {
+  /** The timer to store, as with `put`. */
+  readonly timer: StoredTimer;
+  /** A second id to check. Its timer is left as it is. */
+  readonly otherId: string;
+  /** The text that a timer under either id must have right after its data's first line feed. */
+  readonly bodyStart: string;
+}
+
+/** The result of a {@linkcode TimerReplacement}. */
+export interface ReplacementResult {
+  /** True if the timer was stored. */
+  readonly isStored: boolean;
+  /** The timers that the timer's id and `otherId` held before, as `find` returns them. */
+  readonly holders: readonly [
+    main: Omit<StoredTimer, "dueAtMs"> | undefined,
+    other: Omit<StoredTimer, "dueAtMs"> | undefined,
+  ];
+}
+
 /** Returns true if a timer's data has `bodyStart` right after its first line feed. */
 export function hasBodyStart(data: Uint8Array, bodyStart: string): boolean {
   const bodyIndex = data.indexOf(0x0a) + 1;
@@ -211,6 +232,19 @@ export interface CompanionStore {
     signal: AbortSignal,
     evenIfFull?: boolean,
   ): Promise<readonly boolean[]>;
+  /**
+   * Stores each timer if its id and `otherId` are both free, or hold a body that begins with
+   * `bodyStart`. Only the check of the timer's own id must be atomic with the write, so the holders
+   * of a stored timer may come from a read just before it. The timers' ids are distinct.
+   *
+   * @param evenIfFull As for `put`.
+   * @throws {PublishUncertainError} as `put` does.
+   */
+  replace(
+    entries: readonly TimerReplacement[],
+    signal: AbortSignal,
+    evenIfFull?: boolean,
+  ): Promise<readonly ReplacementResult[]>;
   /** Looks up 1 to 500 ids, and returns the timer or undefined for each. */
   find(
     ids: readonly string[],

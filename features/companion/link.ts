@@ -5,7 +5,8 @@
  * `Link` mostly creates the companion's parts and delegates to them:
  *
  * - `TimerWriter` and `Retries` store delayed messages as _timers_. `Releaser` _releases_ each
- *   timer when it is due, by publishing its message to the broker.
+ *   timer when it is due, by publishing its message to the broker. `UnservedQueues` has it do so
+ *   for the queues that have no worker.
  * - `Scheduler` runs recurring schedules, whose messages are called _ticks_.
  * - `Presence` reports the workers' status, and applies operators' pauses.
  * - `Lines` and `Intake` serve fair queues, whose stored backlog is called a _line_.
@@ -57,6 +58,7 @@ import { CALL_TIMEOUT_MS, StoreCalls } from "./store/store_calls.ts";
 import { withCompanion } from "./subscription.ts";
 import { MAX_CHEAP_COUNT, TimerCounts } from "./timers/timer_counts.ts";
 import { TimerWriter } from "./timers/timer_writer.ts";
+import { UnservedQueues } from "./timers/unserved_queues.ts";
 import { spareIdOf, versionCounterChanges } from "./timers/versions.ts";
 import { isTimerCursor, overdueMsOf, waitingTimers } from "./timers/waiting_timers.ts";
 
@@ -102,6 +104,7 @@ export class Link implements CompanionLink {
   readonly writer: TimerWriter;
   readonly #retries: Retries;
   readonly releaser: Releaser;
+  readonly #unserved: UnservedQueues;
   readonly #presence: Presence;
   readonly #lines: Lines = new Lines(this);
   readonly #detach: () => Promise<void>;
@@ -137,6 +140,10 @@ export class Link implements CompanionLink {
       () => this.#servedQueues(),
       () => this.#workers.size > 0,
     );
+    const hasWorkerFor = (queue: string): boolean =>
+      [...this.#workers.keys()].some((name) => names.servedBy(name).includes(queue));
+    const { releaser } = this;
+    this.#unserved = new UnservedQueues({ host, names, calls, releaser, hasWorkerFor }, store);
     this.writer = new TimerWriter(calls, names, host, this.releaser);
     const retries = new Retries(host, calls, this.writer);
     this.#retries = retries;
@@ -350,6 +357,7 @@ export class Link implements CompanionLink {
 
   async close(signal: AbortSignal): Promise<void> {
     this.scheduler.close();
+    this.#unserved.close();
     if (this.jobSpares) await this.jobSpares.close(signal);
     // Like a transport, finish any publishes that the caller has not awaited.
     await firstOf(Promise.all([this.writer.idle(), this.releaser.idle()]), signal, () => {});
@@ -392,10 +400,10 @@ export class Link implements CompanionLink {
           caller: messages,
           signal,
           refusal,
-        }).then(
-          asPublishOutcome,
-          asFailedOutcome,
-        )
+        }).then((outcome) => {
+          if (outcome.status !== "failed") this.#unserved.stored(queue, dueAtMs);
+          return asPublishOutcome(outcome);
+        }, asFailedOutcome)
         : undefined
     );
     const brokerOutcomes =
@@ -428,7 +436,8 @@ export class Link implements CompanionLink {
       worker.health().state !== "stopping"
     );
     const queues = activeWorkers.flatMap(([queue]) => this.names.servedBy(queue));
-    return new Map(queues.map((queue) => [this.names.of(queue), queue]));
+    const served = queues.map((queue) => [this.names.of(queue), queue] as const);
+    return new Map([...served, ...this.#unserved.releasing]);
   }
 }
 

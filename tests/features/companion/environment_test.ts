@@ -106,7 +106,10 @@ for (const { seconds, codes } of CLOCK_SKEWS) {
 test("diagnose() reports overdue and parked timers, even for a queue that the broker does not list", () =>
   withFixture(BROKERS.redis, async (fixture) => {
     const { bq } = fixture.client({ queue: "mail" });
-    await bq.publish(URN, {}, { delayMs: HOUR });
+    // A publisher that stayed open would send the overdue timer itself.
+    const { bq: publisher } = fixture.client({ queue: "mail" });
+    await publisher.publish(URN, {}, { delayMs: HOUR });
+    await publisher.close();
     assert.deepEqual(await failedChecks(fixture), []);
 
     // The timer becomes due, but no worker is running.

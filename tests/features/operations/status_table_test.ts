@@ -230,7 +230,10 @@ async function runScenario(scenario: Scenario, minutes: number): Promise<string[
       // On Redis only a worker recovers an expired lease.
       bq.transport.size = () => Promise.resolve({ ready: 0, delayed: 0, inFlight: 1 });
     }
-    await scenario.setUp?.(bq);
+    // A publisher that stayed open would send an overdue timer itself.
+    const { bq: script } = client();
+    await scenario.setUp?.(script);
+    await script.close();
 
     // To simulate a dead worker, its sleeps do not return until the scenario has finished.
     const finished = Promise.withResolvers<void>();

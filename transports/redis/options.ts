@@ -153,7 +153,7 @@ export interface RedisOptions {
    */
   readonly minReplicas?: number;
   /**
-   * Accepts a server that has a `maxmemory` and an `allkeys-*` eviction policy. When its memory is
+   * Accepts a server that may evict any key, as with an `allkeys-*` policy. When its memory is
    * full, such a server silently deletes whole queues, delayed messages and jobs. Without this
    * option, the first connection to it throws `invalid_option`.
    *

@@ -30,12 +30,12 @@ export interface CompanionOptions {
  * @param store Keeps the timers, the workers' status rows and the pauses.
  * @param options The name of this process.
  * @returns The value for the option `companion`.
- * @throws {BabelQueueError} `invalid_option` for an invalid option, or a store without `swap` or
- *   `find`.
+ * @throws {BabelQueueError} `invalid_option` for an invalid option, or a store without `swap`,
+ *   `replace` or `find`.
  */
 export function defineCompanion(store: CompanionStore, options: CompanionOptions = {}): Companion {
   if (typeof store?.claim !== "function") refuseOption("store", store, "a CompanionStore");
-  for (const method of ["swap", "find"] as const) {
+  for (const method of ["swap", "replace", "find"] as const) {
     if (typeof store[method] === "function") continue;
     throw new BabelQueueError(
       "invalid_option",

@@ -51,6 +51,12 @@ export function* powerOfTwoChunks<T>(
 /** The values of a row, by column. */
 export type NewRow = { readonly id: Uint8Array } & Readonly<Record<string, SqlValue>>;
 
+/** Builds a condition on the existing rows with these ids. `column` names one of their columns. */
+export type RowCondition = (
+  ids: readonly Uint8Array[],
+  column: (name: string) => string,
+) => [sql: string, values: SqlValue[]];
+
 /** A table with the primary key `id`. */
 export class SqlTable {
   /** The table's quoted name, for use in a statement. */
@@ -69,30 +75,53 @@ export class SqlTable {
    * Upserts rows, whose ids must be distinct. By default, a row replaces the one with the same id.
    *
    * @param onConflict What to do if a row exists. Columns in a list are added to their old values,
-   *   and the others are replaced. `"keep"` leaves the row unchanged.
+   *   and the others are replaced. `"keep"` leaves the row unchanged. With a condition, the row is
+   *   replaced only if it holds. MySQL evaluates it anew for each column, after assigning those
+   *   before, so it may read only `id` and the last column.
+   * @returns The number of rows written. MySQL counts in its own way.
    */
   async write(
     tx: SqlRunner,
     rows: readonly NewRow[],
-    onConflict: readonly string[] | "keep" = [],
-  ): Promise<void> {
+    onConflict: readonly string[] | "keep" | RowCondition = [],
+  ): Promise<number> {
     const columns = Object.keys(rows[0] ?? {});
-    const mysql = this.#dialect === "mysql";
-    const assignments = columns.filter((column) => column !== "id").map((column) => {
-      const existing = mysql ? column : `earlier.${column}`;
-      if (onConflict === "keep") return `${column} = ${existing}`;
-      const sumPrefix = onConflict.includes(column) ? `${existing} + ` : "";
-      return `${column} = ${sumPrefix}${mysql ? `VALUES(${column})` : `excluded.${column}`}`;
-    });
-    const insert = `INSERT INTO ${this.name}${mysql ? "" : " AS earlier"} (${columns.join(", ")})`;
-    const upsertClause = mysql ? "ON DUPLICATE KEY UPDATE" : "ON CONFLICT (id) DO UPDATE SET";
+    const alias = this.#dialect === "mysql" ? "" : " AS earlier";
+    const insert = `INSERT INTO ${this.name}${alias} (${columns.join(", ")})`;
+    let writtenCount = 0;
     for (const chunk of powerOfTwoChunks(rows.toSorted((a, b) => compareBytes(a.id, b.id)))) {
-      const values = chunk.map(() => `(${placeholders(columns.length)})`).join(", ");
-      await tx.execute(
-        `${insert} VALUES ${values} ${upsertClause} ${assignments.join(", ")}`,
-        chunk.flatMap((row) => columns.map((column) => row[column]!)),
+      const tuples = chunk.map(() => `(${placeholders(columns.length)})`).join(", ");
+      const [clause, clauseValues] = this.#conflictClause(chunk, onConflict);
+      writtenCount += await tx.execute(
+        `${insert} VALUES ${tuples} ${clause}`,
+        [...chunk.flatMap((row) => columns.map((column) => row[column]!)), ...clauseValues],
       );
     }
+    return writtenCount;
+  }
+
+  #conflictClause(
+    rows: readonly NewRow[],
+    onConflict: readonly string[] | "keep" | RowCondition,
+  ): [sql: string, values: SqlValue[]] {
+    const mysql = this.#dialect === "mysql";
+    const existing = (column: string): string => mysql ? column : `earlier.${column}`;
+    const given = (column: string): string => mysql ? `VALUES(${column})` : `excluded.${column}`;
+    const columns = Object.keys(rows[0]!).filter((column) => column !== "id");
+    const assign = (valueOf: (column: string) => string): string =>
+      (mysql ? "ON DUPLICATE KEY UPDATE " : "ON CONFLICT (id) DO UPDATE SET ") +
+      columns.map((column) => `${column} = ${valueOf(column)}`).join(", ");
+    if (onConflict === "keep") return [assign(existing), []];
+    if (typeof onConflict !== "function") {
+      const sum = (column: string): string => `${existing(column)} + ${given(column)}`;
+      return [assign((column) => onConflict.includes(column) ? sum(column) : given(column)), []];
+    }
+    const [condition, values] = onConflict(idsOf(rows), existing);
+    if (!mysql) return [`${assign(given)} WHERE ${condition}`, values];
+    return [
+      assign((column) => `IF(${condition}, ${given(column)}, ${column})`),
+      columns.flatMap(() => values),
+    ];
   }
 
   /**

@@ -14,6 +14,7 @@
 
 import type { SqlExecutor, SqlRow, SqlRunner, SqlValue } from "../../../internal/sql/executor.ts";
 import { queryStoreRows } from "../../../internal/sql/names.ts";
+import { bodyStartCondition } from "./sql_body_start.ts";
 import type { SqlCalls } from "./sql_calls.ts";
 import { countTimers, KEY_BYTES, readNextDueTimes } from "./sql_heads.ts";
 import { bytesOf, idsOf, type NewRow, type SqlTable, textOf } from "./sql_rows.ts";
@@ -21,9 +22,11 @@ import {
   type ClaimedTimers,
   type CompanionStore,
   hasBodyStart,
+  type ReplacementResult,
   type StoredTimer,
   type TimerClaim,
   type TimerCount,
+  type TimerReplacement,
   type TimerSwap,
   type TimerVersion,
 } from "../store/store.ts";
@@ -79,11 +82,7 @@ export class SqlTimers {
     await this.#calls.write(signal, (tx) => this.#rows.write(tx, rows));
   }
 
-  swap(requested: readonly TimerSwap[], signal: AbortSignal): Promise<readonly boolean[]> {
-    // A swap that replaces alike timers also accepts a free id, so it begins as an insert.
-    const swaps = requested.map((swap) =>
-      swap["~replacesAlike"] ? { ...swap, expected: null } : swap
-    );
+  swap(swaps: readonly TimerSwap[], signal: AbortSignal): Promise<readonly boolean[]> {
     const expectedVersions = swaps.map(({ expected, timers }) => expected ?? timers[0]!);
     const inserts = swaps.flatMap(({ expected, timers }) => expected ? [] : [timers[0]!]);
     // Locking the other rows only after the inserts would break the key order, and so deadlock with
@@ -99,26 +98,49 @@ export class SqlTimers {
       await this.#rows.delete(tx, matchingIdsOf(rows, placeholders));
       const matchingIds = new Set(matchingIdsOf(rows, expectedVersions).map(textOf));
       const isMatch = expectedVersions.map(({ id }) => matchingIds.has(id.toWellFormed()));
-      const replacing = await this.#selectAlike(tx, swaps.filter((_, index) => !isMatch[index]));
-      const remainingWrites = swaps.flatMap((swap, index) => {
-        if (isMatch[index]) return swap.timers.slice(swap.expected ? 0 : 1);
-        return replacing.has(swap) ? swap.timers : [];
-      });
+      const remainingWrites = swaps.flatMap(({ expected, timers }, index) =>
+        isMatch[index] ? timers.slice(expected ? 0 : 1) : []
+      );
       await this.#rows.write(tx, await this.#toRows(remainingWrites));
-      return swaps.map((swap, index) => isMatch[index]! || replacing.has(swap));
+      return isMatch;
     });
   }
 
-  /** Returns those of the swaps with `~replacesAlike` whose locked row has the required body. */
-  async #selectAlike(tx: SqlRunner, swaps: readonly TimerSwap[]): Promise<Set<TimerSwap>> {
-    const candidates = swaps.filter((swap) => swap["~replacesAlike"]);
-    const ids = candidates.map(({ timers }) => bytesOf(timers[0]!.id));
-    const rows = await this.#rows.lock(tx, ids, "data", "wait");
-    const dataById = new Map(rows.map((row) => [textOf(row["id"]), row["data"] as Uint8Array]));
-    return new Set(candidates.filter(({ timers, "~replacesAlike": alike }) => {
-      const data = dataById.get(timers[0]!.id.toWellFormed());
-      return data !== undefined && hasBodyStart(data, alike!.bodyStart);
-    }));
+  async replace(
+    entries: readonly TimerReplacement[],
+    signal: AbortSignal,
+  ): Promise<readonly ReplacementResult[]> {
+    const ids = entries.flatMap(({ timer, otherId }) => [timer.id, otherId]);
+    const found = await this.find(ids, signal);
+    const holders = entries.map((_, index) => [found[2 * index], found[2 * index + 1]] as const);
+    const mayStore = entries.map(({ bodyStart }, index) =>
+      holders[index]!.every((holder) => !holder || hasBodyStart(holder.data, bodyStart))
+    );
+    const keptById = await this.#upsertAlike(entries.filter((_, index) => mayStore[index]), signal);
+    return entries.map(({ timer }, index) => {
+      const [main, other] = holders[index]!;
+      const kept = keptById.get(timer.id.toWellFormed());
+      return { isStored: mayStore[index]! && !kept, holders: [kept ?? main, other] };
+    });
+  }
+
+  /** Stores the timers, except over rows with another kind of body. Returns those rows by id. */
+  async #upsertAlike(
+    entries: readonly TimerReplacement[],
+    signal: AbortSignal,
+  ): Promise<ReadonlyMap<string, StoredTimer>> {
+    if (entries.length === 0) return new Map();
+    const timers = entries.map(({ timer }) => timer);
+    const rows = await this.#toRows(timers);
+    const condition = bodyStartCondition(this.#dialect, entries);
+    const keptRows = await this.#calls.write(signal, async (tx) => {
+      const writtenCount = await this.#rows.write(tx, rows, condition);
+      if (writtenCount === rows.length && this.#dialect !== "mysql") return [];
+      const storedIds = new Set((await this.#lockUnchanged(tx, timers)).map(textOf));
+      const keptIds = idsOf(rows).filter((id) => !storedIds.has(textOf(id)));
+      return await this.#rows.lock(tx, keptIds, TIMER_COLUMNS, "wait");
+    });
+    return new Map(keptRows.map(toTimer).map((timer) => [timer.id, timer]));
   }
 
   async find(
@@ -141,6 +163,7 @@ export class SqlTimers {
       queue: bytesOf(queue),
       due_at: dueAtMs,
       claimed: 0,
+      // This must come last, because the condition of `replace` reads it. See `SqlTable.write`.
       data,
     })));
   }

@@ -48,11 +48,9 @@ export class MemoryCompanionStore implements CompanionStore {
   }
 
   swap(swaps: readonly TimerSwap[]): Promise<readonly boolean[]> {
-    return Promise.resolve(swaps.map(({ expected, timers, "~replacesAlike": alike }) => {
+    return Promise.resolve(swaps.map(({ expected, timers }) => {
       const holder = this.#timersById.get((expected ?? timers[0]!).id);
-      const applies = alike
-        ? holder === undefined || hasBodyStart(holder.data, alike.bodyStart)
-        : holder?.version === expected?.version;
+      const applies = holder?.version === expected?.version;
       for (const timer of applies ? timers : []) {
         this.#set({ ...timer, data: new Uint8Array(timer.data) });
       }

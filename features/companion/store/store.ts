@@ -42,14 +42,6 @@ export interface TimerSwap {
   readonly expected: TimerVersion | null;
   /** The timers to store, as with `put`. If the list is empty, the swap only checks `expected`. */
   readonly timers: readonly StoredTimer[];
-  /**
-   * Replaces the condition `expected`: the id of `timers[0]` must be free, or hold a timer that
-   * passes {@linkcode hasBodyStart}. A store with `~answersInOrder` must check `otherId` in the
-   * same way. For other stores, the caller reads that id first. A custom store may ignore all this.
-   *
-   * @internal
-   */
-  readonly "~replacesAlike"?: { readonly bodyStart: string; readonly otherId: string };
 }
 
 /** A write that may overwrite only timers of its own kind, whatever their versions. */

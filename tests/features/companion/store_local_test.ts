@@ -119,7 +119,7 @@ test("processName() ends with the process id", () => {
   assert.match(processName()!, new RegExp(`^(pid |.+:)${process.pid}$`));
 });
 
-for (const method of ["swap", "find"]) {
+for (const method of ["swap", "replace", "find"]) {
   test(`defineCompanion() throws if the store has no ${method}()`, () => {
     const store = Object.assign(new MemoryCompanionStore(), { [method]: undefined });
     assert.throws(() => defineCompanion(store), {

@@ -109,14 +109,14 @@ redisTest(
         steps.push(name);
         return call.finally(() => steps.push("reply"));
       };
-      const [find, swap] = [store.find.bind(store), store.swap.bind(store)];
+      const [find, replace] = [store.find.bind(store), store.replace.bind(store)];
       store.find = (...args) => record("find", find(...args));
-      store.swap = (...args) => record("swap", swap(...args));
+      store.replace = (...args) => record("replace", replace(...args));
       const bq = createClient(memory(), defineCompanion(store));
       toClose.push(bq);
 
       await bq.publish(URN, { version }, { ...DUE_IN_A_DAY, messageId: "a" });
-      assert.deepEqual(steps, ["find", "swap", "reply", "reply"]);
+      assert.deepEqual(steps, ["replace", "reply"]);
     }
   },
 );
@@ -367,6 +367,10 @@ redisTest(
     const swap = { expected: null, timers: [timer("c")] };
     await assert.rejects(store.swap([swap], NEVER_ABORTED), { message: /OOM/ });
     assert.deepEqual(await store.swap([swap], NEVER_ABORTED, evenIfFull), [true]);
+    const entries = [{ timer: timer("c", { version: "v2" }), otherId: "d", bodyStart: "" }];
+    await store.remove([timer("c")], NEVER_ABORTED);
+    await assert.rejects(store.replace(entries, NEVER_ABORTED), { message: /OOM/ });
+    assert.equal((await store.replace(entries, NEVER_ABORTED, evenIfFull))[0]!.isStored, true);
 
     // Counters still work, and the stored timers can be drained.
     assert.deepEqual(await store.change([{ key: "crashes", by: 1 }], NOW, NEVER_ABORTED), [1]);
@@ -448,5 +452,38 @@ redisTest(
     assert.deepEqual(await store.swap([swap], NEVER_ABORTED), [true]);
 
     assert.deepEqual(await store.list("q", { max: 9 }, NEVER_ABORTED), [timer("job")]);
+  },
+);
+
+redisTest(
+  "a large swap() or replace() is split into requests of at most 3,999 arguments",
+  async (_, toClose) => {
+    const client = new Redis(broker().url);
+    toClose.push({ close: () => client.disconnect() });
+    let requestSizes: number[] = [];
+    const sendCommand = client.sendCommand.bind(client);
+    client.sendCommand = (command, ...rest) => {
+      if (/^eval/i.test(command.name)) requestSizes.push(1 + command.args.length);
+      return sendCommand(command, ...rest);
+    };
+    const { store } = createStore({ client });
+    toClose.push({ close: () => store.close?.() });
+    const ids = Array.from({ length: 1_000 }, (_, index) => `${index}`);
+    await store.put([timer("700", { version: "taken" })], NEVER_ABORTED);
+
+    const swaps = ids.map((id) => ({ expected: null, timers: [timer(id), timer(`${id}+`)] }));
+    assert.deepEqual(await store.swap(swaps, NEVER_ABORTED), ids.map((id) => id !== "700"));
+    await store.replace(
+      ids.map((id) => ({ timer: timer(`new ${id}`, { queue: id }), otherId: "x", bodyStart: "" })),
+      NEVER_ABORTED,
+    );
+    assert.equal((await store.queues(NEVER_ABORTED)).length, 1_001);
+    assert.ok(requestSizes.length > 3 && Math.max(...requestSizes) <= 3_999, `${requestSizes}`);
+
+    // One swap is atomic, so it stays whole.
+    requestSizes = [];
+    const timers = ids.map((id) => timer(`part ${id}`));
+    assert.deepEqual(await store.swap([{ expected: null, timers }], NEVER_ABORTED), [true]);
+    assert.equal(requestSizes.length, 1);
   },
 );

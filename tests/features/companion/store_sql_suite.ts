@@ -17,7 +17,7 @@ import { textOf } from "../../../features/companion/sql/sql_rows.ts";
 import { SqlCompanionStore } from "../../../features/companion/sql/sql_store.ts";
 import { type OpenDatabase, tableName } from "../../fixtures/databases.ts";
 import { test, type TestOptions } from "../../fixtures/harness.ts";
-import { claimOf, NEVER_ABORTED, NOW, testStore, timer } from "./store_suite.ts";
+import { claimOf, NEVER_ABORTED, NOW, testStore, timer, withText } from "./store_suite.ts";
 import { assertScrapeCost } from "../../fixtures/scrapes.ts";
 import { BROKERS, HOUR, SECOND, URN } from "./fixture.ts";
 
@@ -234,6 +234,34 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
       (await store.find(ids, NEVER_ABORTED)).map((found) => found?.version),
       ["new", timer("b").version, undefined, timer("d").version],
     );
+  },
+
+  async "replace() keeps a row of another kind that is written after its read"(db, table) {
+    const rival = sqlStore(db, table);
+    await rival.queues(NEVER_ABORTED); // Creates the tables.
+    // A call with one body start and a call with several send different conditions.
+    for (const kinds of [["a", "a", "a", "a"], ["a", "b", "c", "d"]]) {
+      const ids = kinds.map((_, index) => `${kinds.join("")}${index}`);
+      const raced = [`\n${kinds[0]}`, `\n${kinds[1]!.toUpperCase()}`, `\nx\n${kinds[2]}`, kinds[3]!]
+        .map((text, index) => withText(ids[index]!, text, { queue: ids[0]! }));
+      const transaction: SqlExecutor["transaction"] = async (work, options) => {
+        await rival.put(raced, NEVER_ABORTED);
+        return await db.transaction(work, options);
+      };
+      const entries = kinds.map((kind, index) => ({
+        timer: withText(ids[index]!, `new\n${kind}`, { version: "new", dueAtMs: NOW + 1 }),
+        otherId: "unused",
+        bodyStart: kind,
+      }));
+
+      const results = await sqlStore({ ...db, transaction }, table, false)
+        .replace(entries, NEVER_ABORTED);
+
+      assert.deepEqual(results.map(({ isStored }) => isStored), [true, false, false, false]);
+      assert.deepEqual(results.slice(1).map(({ holders }) => holders[0]), raced.slice(1));
+      assert.deepEqual(await rival.list(ids[0]!, { max: 9 }, NEVER_ABORTED), raced.slice(1));
+      assert.deepEqual(await rival.find([ids[0]!], NEVER_ABORTED), [entries[0]!.timer]);
+    }
   },
 
   async "put() stores nothing if its signal aborts before the commit"(db, table) {

@@ -14,8 +14,10 @@ import {
   type CompanionStore,
   defineCompanion,
   KEPT_MS,
+  type ReplacementResult,
   type StoredTimer,
   type TimerClaim,
+  type TimerReplacement,
 } from "@bq/core/companion";
 import assert from "node:assert/strict";
 import type { Link } from "../../../features/companion/link.ts";
@@ -38,6 +40,15 @@ export const NOW = 1_800_000_000_000;
 /** Returns a timer of the queue `q` that is due at {@linkcode NOW}. */
 export function timer(id: string, overrides: Partial<StoredTimer> = {}): StoredTimer {
   return { id, version: "v1", queue: "q", dueAtMs: NOW, data: Uint8Array.of(1, 2), ...overrides };
+}
+
+/** Like {@linkcode timer}, with a text as its data. */
+export function withText(
+  id: string,
+  text: string,
+  overrides: Partial<StoredTimer> = {},
+): StoredTimer {
+  return timer(id, { data: new TextEncoder().encode(text), ...overrides });
 }
 
 /** Returns a claim of the queue `q` at {@linkcode NOW}, with a lease of a second. */
@@ -590,28 +601,88 @@ const CASES: Readonly<Record<string, Case>> = {
     assert.deepEqual(await claimIds(store), ["a"]);
   },
 
-  async "swap() with ~replacesAlike takes a free id or an alike body, whatever its version"(store) {
-    const dataOf = (text: string): Uint8Array => new TextEncoder().encode(text);
+  async "replace() stores a timer only if both ids are free or hold its kind of body"(store) {
+    const held = {
+      alike: "head\nü1 and more",
+      unlike: "ü1\nü2\nü1",
+      short: "head\nü",
+      otherCase: "head\nÜ1",
+      noBody: "ü1",
+    };
     await store.put([
-      timer("alike", { data: dataOf("head\nü1 and more") }),
-      timer("unlike", { data: dataOf("ü1\nü2") }),
-      timer("short", { data: dataOf("head\nü") }),
-      timer("plain"),
+      ...Object.entries(held).map(([id, text]) => withText(id, text, { queue: "old" })),
+      withText("spare", held.alike),
+      withText("blocked", held.alike),
     ], NEVER_ABORTED);
-    const ids = ["alike", "unlike", "short", "free"];
-    const wasApplied = await store.swap([
-      ...ids.map((id) => ({
-        expected: timer(id, { version: "gone" }),
-        timers: [timer(id, { version: "new" })],
-        "~replacesAlike": { bodyStart: "ü1", otherId: "unused" },
-      })),
-      { expected: timer("plain"), timers: [timer("plain", { version: "new" })] },
-    ], NEVER_ABORTED);
+    const replacement = (id: string, otherId = "unused"): TimerReplacement => ({
+      timer: withText(id, "new\nü1", { version: "new" }),
+      otherId,
+      bodyStart: "ü1",
+    });
+    const entries = [
+      ...Object.keys(held).map((id) => replacement(id)),
+      replacement("free", "spare"),
+      replacement("blocked", "unlike"),
+    ];
 
-    assert.deepEqual(wasApplied, [true, false, false, true, true]);
+    const results = await store.replace(entries, NEVER_ABORTED);
+
+    const describe = (holder: ReplacementResult["holders"][0]) =>
+      holder && [holder.id, holder.version, holder.queue, new TextDecoder().decode(holder.data)];
+    assert.deepEqual(results.map(({ isStored, holders }) => [isStored, ...holders.map(describe)]), [
+      ...Object.entries(held).map((
+        [id, text],
+      ) => [id === "alike", [id, "v1", "old", text], undefined]),
+      [true, undefined, ["spare", "v1", "q", held.alike]],
+      [false, ["blocked", "v1", "q", held.alike], ["unlike", "v1", "old", held.unlike]],
+    ]);
+    const listed = await store.list("q", { max: 9 }, NEVER_ABORTED);
+    assert.deepEqual(listed.map(({ id, version }) => `${id} ${version}`), [
+      "alike new",
+      "blocked v1",
+      "free new",
+      "spare v1",
+    ]);
+    assert.equal((await store.count("old", NEVER_ABORTED)).count, 4);
+    assert.deepEqual(await store.replace([], NEVER_ABORTED), []);
+  },
+
+  async "replace() writes every field of a timer, and clears its claim"(store) {
+    await store.put([withText("a", "1\nkind", { queue: "old" })], NEVER_ABORTED);
+    assert.deepEqual(await claimIds(store, { queues: ["old"] }), ["a"]);
+    // The new body lacks the start, which must not affect the check of the old one.
+    const next = withText("a", "2\nother", { version: "v2", dueAtMs: NOW + 5 });
+
+    await store.replace([{ timer: next, otherId: "b", bodyStart: "kind" }], NEVER_ABORTED);
+
+    assert.deepEqual(await store.list("q", { max: 9 }, NEVER_ABORTED), [next]);
+    assert.deepEqual(await store.queues(NEVER_ABORTED), ["q"]);
+    assert.equal(await store.cancel("a", NEVER_ABORTED), true);
+  },
+
+  async "replace() judges each entry of a large call by its own body start"(store) {
+    const ids = Array.from({ length: 700 }, (_, index) => `${index}`);
+    const replaceAll = (version: string, kindOf: (id: string) => string) =>
+      store.replace(
+        ids.map((id) => ({
+          timer: withText(id, `\n${kindOf(id)},`, { version }),
+          otherId: `${id}+`,
+          bodyStart: `${kindOf(id)},`,
+        })),
+        NEVER_ABORTED,
+      );
+    await replaceAll("v1", (id) => id);
+    const keepsKind = (id: string): boolean => Number(id) % 7 > 0;
+
+    const results = await replaceAll("v2", (id) => keepsKind(id) ? id : "1");
+
     assert.deepEqual(
-      (await store.find([...ids, "plain"], NEVER_ABORTED)).map((found) => found?.version),
-      ["new", "v1", "v1", "new", "new"],
+      results.map(({ isStored, holders: [main] }) => [main?.id, main?.version, isStored]),
+      ids.map((id) => [id, "v1", keepsKind(id)]),
+    );
+    assert.deepEqual(
+      (await store.find(ids.slice(-500), NEVER_ABORTED)).map((found) => found?.version),
+      ids.slice(-500).map((id) => keepsKind(id) ? "v2" : "v1"),
     );
   },
 

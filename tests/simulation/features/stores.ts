@@ -14,6 +14,7 @@ import {
   MemoryCompanionStore,
   type StoredTimer,
   type TimerClaim,
+  type TimerReplacement,
   type TimerSwap,
 } from "@bq/core/companion";
 import { type ClaimingStore, InMemoryStore } from "@bq/core/idempotency";
@@ -44,7 +45,7 @@ const MAX_CLAIMS_PER_INSTANT = 2_000;
 const STORE_METHODS = {
   companion: {
     reads: ["find", "count", "list", "queues", "workers", "minutes", "pauses"],
-    writes: ["put", "swap", "claim", "remove", "postpone", "cancel", "report", "change"],
+    writes: ["put", "swap", "replace", "claim", "remove", "postpone", "cancel", "report", "change"],
   },
   claims: { reads: ["seen"], writes: ["remember", "forget", "claim", "extend", "release"] },
   limits: { reads: [], writes: ["take", "pause"] },
@@ -172,8 +173,8 @@ export class Stores {
       throw new Error(`the store ${how === "down" ? "is down" : "takes no writes"}`);
     }
     if (how === "hangs") return await new Promise(() => {});
-    // The third argument of `put` and `swap` is `evenIfFull`.
-    if (how === "isFull" && (method === "put" || method === "swap") && args[2] !== true) {
+    // The third argument of `put`, `swap` and `replace` is `evenIfFull`.
+    if (how === "isFull" && ["put", "swap", "replace"].includes(method) && args[2] !== true) {
       throw markFull(new Error("the store is full"));
     }
     const answer = await effect();
@@ -208,6 +209,10 @@ class WatchedTimers extends MemoryCompanionStore {
 
   override swap(swaps: readonly TimerSwap[]): Promise<readonly boolean[]> {
     return super.swap(swaps.map((swap) => ({ ...swap, timers: swap.timers.map(stripPadding) })));
+  }
+
+  override replace(entries: readonly TimerReplacement[]): ReturnType<CompanionStore["replace"]> {
+    return super.replace(entries.map((entry) => ({ ...entry, timer: stripPadding(entry.timer) })));
   }
 
   override async claim(claim: TimerClaim): ReturnType<CompanionStore["claim"]> {

@@ -15,15 +15,18 @@ import {
   KEPT_MS,
   type MinuteCount,
   processName,
+  type ReplacementResult,
   type StoredPause,
   type StoredTimer,
   type TimerClaim,
   type TimerCount,
+  type TimerReplacement,
   type TimerSwap,
   type TimerVersion,
   type WorkerReport,
 } from "@bq/core/companion";
 import {
+  bytesOf,
   type RedisArgument,
   type RedisReply,
   replyText,
@@ -38,6 +41,7 @@ import {
   encodeRecord,
 } from "./keys.ts";
 import * as scripts from "./lua/scripts.ts";
+import { sendInHalves } from "./split_calls.ts";
 
 /** Keys for minute counts, counters and worker rows expire this long after `KEPT_MS` (one day). */
 const GRACE_MS = 60_000;
@@ -47,6 +51,9 @@ const REMOVE = "";
 
 /** In place of a swap's expected head, tells `put.lua` that the timer must not exist. */
 const MUST_NOT_EXIST = "";
+
+/** The arguments of one condition of `put.lua`. */
+type Condition = readonly [id: string, text: string, timerCount: string];
 
 /**
  * Says whether the caller of a script needs to know that a failed call may have been applied.
@@ -91,25 +98,44 @@ export abstract class ScriptStore implements CompanionStore {
     signal: AbortSignal,
     evenIfFull?: boolean,
   ): Promise<void> {
-    // "0" is the number of swap conditions.
-    await this.#put(["0"], timers, signal, evenIfFull);
+    await this.#put("swap", [], timers, signal, evenIfFull);
   }
 
-  async swap(
+  swap(
     swaps: readonly TimerSwap[],
     signal: AbortSignal,
     evenIfFull?: boolean,
   ): Promise<readonly boolean[]> {
-    // Per swap: the id to check, what to expect there, the timer count, and another id to check.
-    const conditions = swaps.flatMap(({ expected, timers, "~replacesAlike": alike }) => [
-      (expected ?? timers[0]!).id,
-      alike?.bodyStart ?? (expected ? encodeHead(expected) : MUST_NOT_EXIST),
-      `${timers.length}`,
-      alike?.otherId ?? "",
-    ]);
-    const timers = swaps.flatMap(({ timers }) => timers);
-    const flags = await this.#put([`${swaps.length}`, ...conditions], timers, signal, evenIfFull);
-    return [...replyText(flags)].map((flag) => flag === "1");
+    const timersOf = (part: readonly TimerSwap[]) => part.flatMap(({ timers }) => timers);
+    return sendInHalves(swaps, (part) => countArguments(part, timersOf(part)), async (part) => {
+      const conditions = part.map(({ expected, timers }): Condition => [
+        (expected ?? timers[0]!).id,
+        expected ? encodeHead(expected) : MUST_NOT_EXIST,
+        `${timers.length}`,
+      ]);
+      const flags = await this.#put("swap", conditions, timersOf(part), signal, evenIfFull);
+      return [...replyText(flags)].map((flag) => flag === "1");
+    });
+  }
+
+  replace(
+    entries: readonly TimerReplacement[],
+    signal: AbortSignal,
+    evenIfFull?: boolean,
+  ): Promise<readonly ReplacementResult[]> {
+    if (entries.length === 0) return Promise.resolve([]);
+    const timersOf = (part: readonly TimerReplacement[]) => part.map(({ timer }) => timer);
+    return sendInHalves(entries, (part) => countArguments(part, timersOf(part)), async (part) => {
+      const conditions = part.map(({ otherId, bodyStart }): Condition => [otherId, bodyStart, "1"]);
+      const reply = await this.#put("replace", conditions, timersOf(part), signal, evenIfFull);
+      return part.map(({ timer, otherId }, index): ReplacementResult => {
+        const [flag, main, other] = (reply as readonly (readonly RedisReply[])[])[index]!;
+        return {
+          isStored: replyText(flag) === "1",
+          holders: [decodeHolder(timer.id, main), decodeHolder(otherId, other)],
+        };
+      });
+    });
   }
 
   async find(
@@ -118,13 +144,12 @@ export abstract class ScriptStore implements CompanionStore {
   ): Promise<readonly (Omit<StoredTimer, "dueAtMs"> | undefined)[]> {
     const call = { script: scripts.READ, keys: [this.keys.timers], args: ["HMGET", ...ids] };
     const records = await this.#runList(call, signal);
-    // The due time is not read and is not part of the result type, so 0 is a placeholder.
-    return ids.map((id, index) => records[index] ? decodeRecord(id, 0, records[index]) : undefined);
+    return ids.map((id, index) => decodeHolder(id, records[index]));
   }
 
-  /** @param conditions The number of swap conditions, followed by four arguments for each. */
   #put(
-    conditions: readonly string[],
+    kind: "swap" | "replace",
+    conditions: readonly Condition[],
     timers: readonly StoredTimer[],
     signal: AbortSignal,
     evenIfFull: boolean | undefined,
@@ -139,7 +164,9 @@ export abstract class ScriptStore implements CompanionStore {
     return this.#runAddingMissingQueues(scripts.PUT, queues, [
       evenIfFull ? "1" : "0",
       this["~waitsForReplicas"] ? "1" : "0",
-      ...conditions,
+      `${conditions.length}`,
+      kind,
+      ...conditions.flat(),
       ...timerArgs,
     ], signal);
   }
@@ -308,7 +335,8 @@ export abstract class ScriptStore implements CompanionStore {
     for (;;) {
       const call = this.#buildTimerCall(script, queues, args);
       const reply = await this.run(call, signal, "confirmed");
-      if (!Array.isArray(reply)) return reply;
+      // The result of `replace` is a list too, but of lists.
+      if (!Array.isArray(reply) || Array.isArray(reply[0])) return reply;
       queues = [...queues, ...new Set(reply.map(replyText))];
     }
   }
@@ -339,6 +367,18 @@ export abstract class ScriptStore implements CompanionStore {
   ): Promise<readonly RedisReply[]> {
     return this.run(call, signal, kind) as Promise<readonly RedisReply[]>;
   }
+}
+
+/** Counts the keys and arguments of `put.lua`, apart from the fixed ones. */
+function countArguments(conditions: readonly unknown[], timers: readonly TimerVersion[]): number {
+  const queues = new Set(timers.map(({ queue }) => queue));
+  return 3 * conditions.length + 4 * timers.length + 2 * queues.size;
+}
+
+/** Decodes a record that may be missing or empty. Its due time is not read, so 0 stands in. */
+function decodeHolder(id: string, reply: RedisReply | undefined): StoredTimer | undefined {
+  const record = reply ? bytesOf(reply) : undefined;
+  return record?.length ? decodeRecord(id, 0, record) : undefined;
 }
 
 /** Lists the timers' distinct queues. Scripts refer to a queue by its 1-based index in the list. */

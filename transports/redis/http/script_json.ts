@@ -78,9 +78,15 @@ function hasExpectedShape({ script, keys, args }: ScriptCall, reply: RedisReply)
     Array.isArray(reply) && reply.length > 0 && reply.every(isMissingQueue);
   switch (script.name) {
     case "put": {
-      // A condition is a compare-and-swap check. The normal reply has one character for each.
+      // The normal reply has one character for each swap, or three strings for each replacement.
       const conditionCount = Number(args[queueCount + 2]);
-      return isBytes(reply) ? reply.length === conditionCount : listsMissingQueues();
+      const isResult = args[queueCount + 3] === "replace"
+        ? Array.isArray(reply) &&
+          reply.every((item) => Array.isArray(item) && item.length === 3 && item.every(isBytes))
+        : isBytes(reply);
+      return isResult
+        ? (reply as ArrayLike<unknown>).length === conditionCount
+        : listsMissingQueues();
     }
     case "cancel":
       return typeof reply === "number" || listsMissingQueues();

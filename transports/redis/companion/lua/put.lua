@@ -2,14 +2,18 @@
 -- ARGV    after the arguments of parts/lines.lua:
 --         - '1' to write even if the server is at maxmemory, else '0'
 --         - '1' if the caller then waits for replicas, else '0'
---         - the number of compare-and-swap conditions
---         - for each condition: an id, the first line that its record must have ('' if it must not
---           exist), how many of the timers, in order, are stored only if the condition holds, and
---           '' or a second id. With a second id, the condition is instead that both ids are free,
---           or have a record whose body starts with the text given in place of the first line.
+--         - the number of conditions
+--         - their kind: 'swap' or 'replace'
+--         - for each condition: an id, a text, and how many of the timers, in order, are stored only
+--           if the condition holds.
+--           swap: the id's record must have the text as its first line, or not exist if it is ''.
+--           replace: this id and the timer's must each be free, or have a body that starts with it.
 --         - for each timer: id, 1-based number of its queue, due time, record
--- Returns a string with '1' (holds) or '0' for each condition. If existing timers are in queues
---         whose keys are not in KEYS, it writes nothing and returns a list of those queues.
+-- Returns swap: a string with '1' (holds) or '0' for each condition.
+--         replace: for each condition, a list of that digit and the former records of the timer's
+--         id and the other id, with '' for none.
+--         If existing timers are in queues whose keys are not in KEYS, it writes nothing and
+--         returns a list of those queues.
 -- Atomic  An error after the first write starts with PARTLY, because Redis does not roll back.
 
 --@include parts/lines.lua
@@ -26,20 +30,22 @@ end
 
 -- Check the conditions. From here on, a timer is identified by the index of its id in ARGV.
 -- `held` collects each condition's result, and `skipped` marks the timers whose condition failed.
-local start = first + 3 + 4 * ARGV[first + 2]
+local start, is_replace = first + 4 + 3 * ARGV[first + 2], ARGV[first + 3] == 'replace'
 local held, skipped, place = {}, {}, start
-for at = first + 3, start - 1, 4 do
-  local record, expected, holds = redis.call('HGET', timers, ARGV[at]), ARGV[at + 1], false
-  if ARGV[at + 3] == '' then
-    holds = expected == (record and string.sub(record, 1, string.find(record, '\n', 1, true)) or '')
+for at = first + 4, start - 1, 3 do
+  local id, expected = ARGV[is_replace and place or at], ARGV[at + 1]
+  local record, other, holds = redis.call('HGET', timers, id), false, false
+  if is_replace then
+    other = redis.call('HGET', timers, ARGV[at])
+    holds = is_free_or_alike(record, expected) and is_free_or_alike(other, expected)
   else
-    holds = is_free_or_alike(record, expected) and
-      is_free_or_alike(redis.call('HGET', timers, ARGV[at + 3]), expected)
+    holds = expected == (record and string.sub(record, 1, string.find(record, '\n', 1, true)) or '')
   end
   -- A client may resend a call whose reply was lost. The swap then finds its own first timer, with
   -- its unique version. That counts as success, but nothing is written again.
-  local is_resent = ARGV[at + 2] ~= '0' and ARGV[place] == ARGV[at] and record == ARGV[place + 3]
-  held[#held + 1] = (holds or is_resent) and '1' or '0'
+  local is_resent = ARGV[at + 2] ~= '0' and ARGV[place] == id and record == ARGV[place + 3]
+  local digit = (holds or is_resent) and '1' or '0'
+  held[#held + 1] = is_replace and { digit, record or '', other or '' } or digit
   for _ = 1, tonumber(ARGV[at + 2]) do
     skipped[place] = not holds
     place = place + 4
@@ -103,4 +109,4 @@ end)
 if not done then
   return redis.error_reply('PARTLY ' .. (type(problem) == 'table' and problem.err or tostring(problem)))
 end
-return table.concat(held)
+return is_replace and held or table.concat(held)

@@ -323,6 +323,7 @@ redisTest("the store works with only the documented ACL permissions", async (ser
   });
   toClose.push(store);
   await store.put([timer("a")], NEVER_ABORTED);
+  await store.replace([{ timer: timer("b"), otherId: "c", bodyStart: "" }], NEVER_ABORTED);
   await store.remove((await store.claim(claimOf(), NEVER_ABORTED)).timers, NEVER_ABORTED);
   const counts = [{ queue: "q", minuteMs: NOW, handled: 1, failed: 0 }];
   await store.report({ id: "w", row: "{}", nowMs: NOW, untilMs: NOW + 1, counts }, NEVER_ABORTED);
@@ -459,7 +460,7 @@ redisTest(
   "a large swap() or replace() is split into requests of at most 3,999 arguments",
   async (_, toClose) => {
     const client = new Redis(broker().url);
-    toClose.push({ close: () => client.disconnect() });
+    toClose.push({ close: () => client.quit() });
     let requestSizes: number[] = [];
     const sendCommand = client.sendCommand.bind(client);
     client.sendCommand = (command, ...rest) => {

@@ -29,8 +29,11 @@ const WAIT_TIMEOUT_MS = 250;
 const TIMEOUTS_BEFORE_PAUSE = 4;
 /** How often a cluster node is asked for its replicas while it receives writes. */
 const NODE_INFO_INTERVAL_MS = 4_000;
-/** Matches a replica that is in sync, and has reported to the master within the last second. */
-const HEALTHY_REPLICA = /^slave\d+:.*\bstate=online\b.*\blag=[01]\b/m;
+/**
+ * Matches a replica that is in sync, and has reported to the master within the last second.
+ * Dragonfly reports no `offset`, and its `lag` counts writes instead of seconds, so any lag passes.
+ */
+const HEALTHY_REPLICA = /^slave\d+:(?=.*\bstate=online\b)(.*\blag=[01]\b|(?!.*\boffset=).*\blag=)/m;
 
 /** What the connections of one transport or companion share. */
 export class DefaultWaitSetup {

@@ -11,7 +11,7 @@ import { replyText } from "../client.ts";
 import { type BrokerConnection, DIAL_TIMEOUT_MS } from "../connection.ts";
 import { isTransient } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
-import { evictionFaults, infoNumber } from "./server_checks.ts";
+import { evictionFaults, mayHaveMemoryLimit } from "./server_checks.ts";
 
 /**
  * The options whose server has been accepted. A transport shares its options with the store of
@@ -23,7 +23,8 @@ const acceptedOptions: WeakSet<ResolvedOptions> = new WeakSet();
  * Checks a connection that has just opened. A server that hides its policy is accepted. On a
  * cluster, one node stands for all, so that a node that is down does not prevent the start.
  *
- * @throws {BabelQueueError} `invalid_option` for an `allkeys-*` policy with a `maxmemory`.
+ * @throws {BabelQueueError} `invalid_option` for a policy that may evict any key, unless the
+ *   server reports that it has no memory limit.
  */
 export async function refuseEvictingServer(
   connection: BrokerConnection,
@@ -41,7 +42,7 @@ export async function refuseEvictingServer(
   const timeoutError = (): Error => new Error(`no answer within ${DIAL_TIMEOUT_MS} ms`);
   const info = await withTimeout(DIAL_TIMEOUT_MS, clock, signal, readInfo, timeoutError);
   const [fault] = evictionFaults(info, "whole queues, delayed messages and jobs");
-  if (fault !== undefined && infoNumber(info, "maxmemory") > 0) {
+  if (fault !== undefined && mayHaveMemoryLimit(info)) {
     throw new BabelQueueError(
       "invalid_option",
       `Cannot use this Redis server: ${fault.message}; ${fault.cure}, or accept that loss with ` +

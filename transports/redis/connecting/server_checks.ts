@@ -14,6 +14,12 @@ export type ReadInfo = (section: string) => Promise<readonly string[]>;
 /** A server counts as nearly full from this share of its `maxmemory`. */
 const NEARLY_FULL_PERCENT = 90;
 
+/** The cure for each policy that may evict any key, and that Redis itself does not have. */
+const OTHER_POLICY_CURES: ReadonlyMap<string, string> = new Map([
+  ["optimistic-volatile", "turn off eviction in the database's settings"], // Upstash
+  ["eviction", "turn off the server's cache_mode"], // Dragonfly
+]);
+
 const MANUAL_CHECK_ADVICE = "check your Redis provider's documentation or console";
 
 /**
@@ -75,7 +81,7 @@ export async function checkServer(
  */
 function findPolicyFaults(info: string, dataAtRisk: string): Fault[] {
   const policy = /^maxmemory_policy:(\S+)/m.exec(info)?.[1];
-  if (policy?.startsWith("volatile-") && infoNumber(info, "maxmemory") > 0) {
+  if (policy?.startsWith("volatile-") && mayHaveMemoryLimit(info)) {
     return [{
       level: "warning",
       message: `the server's maxmemory-policy is '${policy}', so when its memory is full it ` +
@@ -83,9 +89,8 @@ function findPolicyFaults(info: string, dataAtRisk: string): Fault[] {
       cure: "set maxmemory-policy to 'noeviction'",
     }];
   }
-  if (/^(noeviction$|volatile-|allkeys-)/.test(policy ?? "")) {
-    return evictionFaults(info, dataAtRisk);
-  }
+  const faults = evictionFaults(info, dataAtRisk);
+  if (faults.length > 0 || /^(noeviction$|volatile-)/.test(policy ?? "")) return faults;
   const reason = policy === undefined
     ? "INFO does not report maxmemory_policy"
     : `its maxmemory_policy '${policy}' is not recognized`;
@@ -118,8 +123,13 @@ function findMemoryFaults(info: string): Fault[] {
   }];
 }
 
+/** Returns false only if `INFO memory` says that there is no limit. Some services hide theirs. */
+export function mayHaveMemoryLimit(info: string): boolean {
+  return !/^maxmemory:0\s*$/m.test(info);
+}
+
 /** Reads a numeric field of `INFO`, or returns 0 if the field is missing. */
-export function infoNumber(info: string, field: string): number {
+function infoNumber(info: string, field: string): number {
   return Number(new RegExp(`^${field}:(\\d+)`, "m").exec(info)?.[1] ?? 0);
 }
 
@@ -150,11 +160,14 @@ function findPersistenceFaults(info: string, dataAtRisk: string): Fault[] {
 export function evictionFaults(info: string, dataAtRisk = "whole queues"): Fault[] {
   const policy = /^maxmemory_policy:(\S+)/m.exec(info)?.[1];
   // The volatile policies evict only keys that expire, and queues do not.
-  if (policy === undefined || !policy.startsWith("allkeys-")) return [];
+  const cure = policy?.startsWith("allkeys-")
+    ? "set maxmemory-policy to 'noeviction'"
+    : OTHER_POLICY_CURES.get(policy ?? "");
+  if (cure === undefined) return [];
   return [{
     level: "error",
     message:
       `the server's maxmemory-policy is '${policy}', so it may evict ${dataAtRisk} when its memory is full`,
-    cure: "set maxmemory-policy to 'noeviction'",
+    cure,
   }];
 }

@@ -94,7 +94,7 @@ test("checkServer() reports an error if the server's last write to disk failed",
 });
 
 test("checkServer() reports missing or unknown INFO values as unchecked, and safe values as ok", async () => {
-  for (const info of ["", "maxmemory_policy:eviction\r\nloading:0\r\n"]) {
+  for (const info of ["", "maxmemory_policy:unheard-of\r\nloading:0\r\n"]) {
     const findings = await checkServer(() => Promise.resolve([info]), "queues");
     // There is one finding for eviction, and one for persistence.
     assert.deepEqual(
@@ -105,7 +105,7 @@ test("checkServer() reports missing or unknown INFO values as unchecked, and saf
   }
 
   // Without a maxmemory, a volatile policy evicts nothing.
-  const safe = "maxmemory_policy:volatile-lru\r\naof_enabled:1\r\n";
+  const safe = "maxmemory:0\r\nmaxmemory_policy:volatile-lru\r\naof_enabled:1\r\n";
   const findings = await checkServer(() => Promise.resolve([safe]), "queues");
   assert.deepEqual(findings.map(({ level }) => level), ["ok", "ok"]);
 });

@@ -50,3 +50,10 @@ test("a write does not wait for a replica that lags or is still loading", async 
     assert.equal(await createWait(UNBLOCKED, false, info).writeAndConfirm(write), 7);
   }
 });
+
+test("a write waits for an online replica without an offset, whose lag counts writes", async () => {
+  const info = INFO.replace("offset=9,lag=1", "lag=37");
+  await assert.rejects(createWait(UNBLOCKED, false, info).writeAndConfirm(write), UncertainError);
+  const loading = info.replace("online", "full_sync");
+  assert.equal(await createWait(UNBLOCKED, false, loading).writeAndConfirm(write), 7);
+});

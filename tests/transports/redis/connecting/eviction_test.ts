@@ -9,6 +9,7 @@ import assert from "node:assert/strict";
 import { memory } from "@bq/core";
 import { companionAdmin } from "@bq/core/companion";
 import { redis, redisCompanion, transportFromUrl } from "@bq/redis";
+import { Redis } from "ioredis";
 import {
   absentRedis,
   brokerOfFile,
@@ -129,3 +130,36 @@ evictionTest(
     await bq.publish(URN, {}, DELAYED);
   },
 );
+
+/** What hosted services report in `INFO memory`, and the refusal if they may evict a queue. */
+const HOSTED_INFOS: readonly (readonly [info: string, refusal?: RegExp])[] = [
+  ["maxmemory:1000 maxmemory_policy:optimistic-volatile", /turn off eviction.*'allowEviction'/],
+  ["maxmemory:1000 maxmemory_policy:eviction", /turn off the server's cache_mode/],
+  ["maxmemory_policy:allkeys-lru", REFUSAL],
+  ["maxmemory:0 maxmemory_policy:eviction"],
+  ["maxmemory_policy:volatile-lru"],
+  ["maxmemory:1000 maxmemory_policy:unheard-of"],
+  ["maxmemory:1000"],
+];
+
+for (const [info, refusal] of HOSTED_INFOS) {
+  evictionTest(
+    `a server that reports '${info}' is ${refusal ? "refused" : "accepted"}`,
+    async (fixture, url) => {
+      const client = new Redis(url);
+      const sendCommand = client.sendCommand.bind(client);
+      client.sendCommand = (command, ...rest) =>
+        `${command.name} ${command.args}`.toLowerCase() === "info memory"
+          ? Promise.resolve(`${info.replaceAll(" ", "\r\n")}\r\n`)
+          : sendCommand(command, ...rest);
+      const { bq } = fixture.clientOn(redis({ client }));
+      try {
+        const published = bq.publish(URN, {});
+        await (refusal ? assert.rejects(published, { message: refusal }) : published);
+      } finally {
+        await bq.close();
+        await client.quit();
+      }
+    },
+  );
+}

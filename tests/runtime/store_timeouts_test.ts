@@ -42,7 +42,7 @@ function startStoreCall(kind: string) {
   };
   const companionStore = new MemoryCompanionStore();
   const idempotencyStore = new InMemoryStore();
-  companionStore.swap = withholdResponse(companionStore.swap.bind(companionStore));
+  companionStore.replace = withholdResponse(companionStore.replace.bind(companionStore));
   idempotencyStore.claim = withholdResponse(idempotencyStore.claim.bind(idempotencyStore));
   const take = withholdResponse(() => ({ taken: 1, left: 1, waitMs: 0 }));
   const options: Record<string, BabelQueueOptions> = {

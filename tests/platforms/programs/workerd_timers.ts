@@ -8,7 +8,12 @@
 
 import { BabelQueue, memory } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
-import { defineCompanion, MemoryCompanionStore, type TimerSwap } from "@bq/core/companion";
+import {
+  defineCompanion,
+  MemoryCompanionStore,
+  type ReplacementResult,
+  type TimerReplacement,
+} from "@bq/core/companion";
 
 const URN = "urn:babel:orders:remind";
 
@@ -16,10 +21,12 @@ class SlowStore extends MemoryCompanionStore {
   /** Called when a write has begun. */
   onWriteStart: () => void = () => {};
 
-  override async swap(swaps: readonly TimerSwap[]): Promise<readonly boolean[]> {
+  override async replace(
+    entries: readonly TimerReplacement[],
+  ): Promise<readonly ReplacementResult[]> {
     this.onWriteStart();
     await systemClock.sleep(200);
-    return await super.swap(swaps);
+    return await super.replace(entries);
   }
 }
 

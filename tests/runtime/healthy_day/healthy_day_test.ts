@@ -54,7 +54,7 @@ const CALLS = {
     "idempotency.claim": 4,
     "idempotency.remember": 1,
   },
-  debounce: { ...RELEASED, "companion.find": 2, "companion.swap": 2 },
+  debounce: { ...RELEASED, "companion.replace": 2 },
   // The tenant's middleware is around `idempotent`, so the result and `done` are two writes.
   job: { ...HANDLED, "companion.find": 1, "companion.swap": 3 },
   followedJob: { ...HANDLED, "companion.find": 20, "companion.swap": 4 },

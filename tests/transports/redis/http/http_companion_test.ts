@@ -90,7 +90,7 @@ httpTest("each call on a new client stays at its budget of requests", async (bri
   }
   assert.deepEqual(counts, {
     publishDelayed: 1,
-    debounce: 2,
+    debounce: 1,
     cancelDelayed: 4,
     publishJob: 2,
     publishNamedJob: 3,

@@ -32,6 +32,7 @@ import type {
   AmqpConnection,
   AmqpContext,
   AmqpMessage,
+  AmqpReceiver,
   AmqpSession,
   Codec,
   RheaConnection,
@@ -279,11 +280,15 @@ export class BrokerConnection {
    * Closes a session after a zero-delay timer. If the broker has just detached the session's link,
    * rhea replies a few ticks later. That reply must go out first, or it would refer to a link that
    * the broker no longer knows.
+   *
+   * @param link A link to close before the session. Neither is closed if the connection was lost.
    */
-  endSession(session: AmqpSession): void {
+  endSession(session: AmqpSession, link?: AmqpReceiver): void {
     void sleep(this.#context.clock, 0, this.#sessionsClosed.signal).then(() => {
       const wasOpen = this.#openSessions.delete(session);
-      if (wasOpen) session.close();
+      if (!wasOpen) return;
+      link?.close();
+      session.close();
     });
   }
 

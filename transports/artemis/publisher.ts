@@ -86,6 +86,8 @@ export class Publisher {
   /** Undefined until a message needs a link, and again once that link is closed or lost. */
   #attachment: Attachment | undefined;
   #isCheckingAddress = false;
+  /** True if the address must be checked even if it has a link, as its last check did not pass. */
+  #isRecheckDue = false;
   #lastUsedAtMs = 0;
 
   constructor(
@@ -125,6 +127,7 @@ export class Publisher {
     const maxIdleMs = Math.min(this.#connection.idleTimeoutMs, MAX_LINK_IDLE_MS);
     if (this.isIdle && nowMs - this.#lastUsedAtMs >= maxIdleMs) this.#detach();
     this.#lastUsedAtMs = nowMs;
+    this.#isRecheckDue ||= this.#topics.isUnchecked(this.#address);
     for (const entry of batch) this.#waiting.add(entry);
     this.#sendWaiting();
     await batchEnded;
@@ -161,7 +164,8 @@ export class Publisher {
     }
     // A link could add anycast (point-to-point) routing to a topic, and so break its subscribers.
     // If the address may be a topic, query the broker before attaching.
-    if (this.#attachment === undefined && this.#topics.needsCheck(this.#address)) {
+    const isUnverified = this.#attachment === undefined || this.#isRecheckDue;
+    if (isUnverified && this.#topics.needsCheck(this.#address)) {
       void this.#attachAfterCheck();
       return;
     }
@@ -212,17 +216,21 @@ export class Publisher {
 
   async #attachAfterCheck(): Promise<void> {
     this.#isCheckingAddress = true;
+    this.#isRecheckDue = false;
     try {
       const isKnownToExist = await this.#topics.check(this.#operation, this.#address);
       if (this.#connection.up && this.#waiting.size > 0) {
-        this.#attachment = this.#attach(isKnownToExist);
+        this.#attachment ??= this.#attach(isKnownToExist);
       }
     } catch (error) {
+      // A link from before the check must not serve later messages either.
+      this.#isRecheckDue = true;
       // If the check failed because the connection was lost, the entries wait for the next one.
       if (this.#connection.up) this.#failWaiting(connectionError(this.#operation, error));
     } finally {
       this.#isCheckingAddress = false;
     }
+    if (this.#attachment?.isOpen) this.#sendWaiting();
   }
 
   /** Attaches a link on a new session. `isKnownToExist` is true if a lookup found the queue. */

@@ -50,7 +50,7 @@ import type { DeliveryLimits } from "./receiving/delivery_limits.ts";
 import type { Filters } from "./receiving/filters.ts";
 import { connectionError } from "./errors.ts";
 import type { SuspectDetector } from "./receiving/suspect_detector.ts";
-import { ARTEMIS_PRODUCT } from "./connecting/management.ts";
+import { ARTEMIS_PRODUCT, type Management } from "./connecting/management.ts";
 import { deliveryCount, type MessageOptions, toDelivery, toMessage } from "./message.ts";
 import { originalOf } from "./receiving/original.ts";
 import {
@@ -81,6 +81,7 @@ const DRAIN_TIMEOUT_MS = 5_000;
 export interface SourceSetup {
   readonly connection: BrokerConnection;
   readonly context: TransportContext;
+  readonly management: Management;
   /** The AMQP message of each delivery, so that a republish can keep its properties. */
   readonly nativeMessages: WeakMap<object, Received>;
   /** Compensates for Artemis not counting the deliveries of large messages. */

@@ -51,6 +51,7 @@ import { ArtemisSource, type SourceSetup } from "./subscription.ts";
 import { encodeProperties } from "./wire/timer_properties.ts";
 import { toolSupport } from "./admin/tool_support.ts";
 import { FirstPublishes } from "./connecting/first_publishes.ts";
+import { Management } from "./connecting/management.ts";
 import { Topics } from "./connecting/topics.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 import type { Received } from "./wire/decode.ts";
@@ -145,15 +146,13 @@ export function artemis(
     },
     publish,
     async listen(state, book) {
-      const { connection, context: { clock }, topics } = state;
+      const { management, topics } = state;
       // This worker may also publish due timers to the queue's address, and dead letters. Either
       // address may be multicast, so `watch` makes the publisher check it before attaching a link.
       if (book.queue.includes("::")) topics.watch(book.queue);
       if (book.options.deadLetterQueue !== undefined) topics.watch(book.options.deadLetterQueue);
       // A snapshot, which tools use, delivers only as many messages as are ready at its start.
-      const size = book.options.snapshot
-        ? await countMessages(connection, clock, book.queue)
-        : undefined;
+      const size = book.options.snapshot ? await countMessages(management, book.queue) : undefined;
       const source = new ArtemisSource(book, state, size?.ready ?? Infinity);
       await source.open();
       // Look up the broker's delivery limit in the background. The worker needs it to recognize
@@ -262,10 +261,11 @@ function createOpenState(
   closed: AbortSignal,
 ): OpenState {
   const publishers = new Map<string, Publisher>();
-  const topics = new Topics(connection, context.clock);
-  const firstPublishes = new FirstPublishes(connection, context.clock);
-  const deliveryLimits = new DeliveryLimits(connection, context);
-  const copyTargets = new CopyTargets(connection, context, deliveryLimits);
+  const management = new Management(connection, context.clock);
+  const topics = new Topics(management, context.clock);
+  const firstPublishes = new FirstPublishes(connection, management, context.clock);
+  const deliveryLimits = new DeliveryLimits(connection, management, context);
+  const copyTargets = new CopyTargets(connection, management, context);
   const publishWindow = new PublishWindow<AmqpOutgoing>({
     closed,
     limits: BATCH_LIMITS,
@@ -288,6 +288,7 @@ function createOpenState(
   return {
     connection,
     context,
+    management,
     publishWindow,
     publishers,
     topics,
@@ -318,9 +319,9 @@ function evictIdlePublisher(publishers: Map<string, Publisher>): void {
 
 function createAdmin(scheduler: boolean): DriverAdmin<OpenState> {
   return {
-    async *peek({ connection, context: { clock } }, queue, { after, max = 100 }) {
+    async *peek({ connection, management, context: { clock } }, queue, { after, max = 100 }) {
       refuseCursor(queue, after);
-      const isQueueMissing = await isMissing(connection, clock, `peek at '${queue}'`, queue).catch(
+      const isQueueMissing = await isMissing(management, `peek at '${queue}'`, queue).catch(
         (error) => {
           // Without the management API, there is no way to tell whether the queue exists.
           if (error.code !== "unsupported") throw error;
@@ -329,11 +330,11 @@ function createAdmin(scheduler: boolean): DriverAdmin<OpenState> {
       // Browsing a missing queue could create it.
       if (!isQueueMissing) yield* browse(connection, clock, queue, max);
     },
-    queues: ({ connection, context }, signal) => listQueues(connection, context.clock, signal),
-    diagnose: ({ connection, context }, options) =>
-      diagnose(connection, context.clock, scheduler, options),
-    size: ({ connection, context }, queue, reportsMissing) =>
-      countMessages(connection, context.clock, queue, reportsMissing),
+    queues: ({ management }, signal) => listQueues(management, signal),
+    diagnose: ({ connection, management, context }, options) =>
+      diagnose(connection, management, context.clock, scheduler, options),
+    size: ({ management }, queue, reportsMissing) =>
+      countMessages(management, queue, reportsMissing),
   };
 }
 

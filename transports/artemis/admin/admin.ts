@@ -20,7 +20,7 @@ import {
 } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
 import { connectionError } from "../errors.ts";
-import { queryAll, queryOne, unsupportedError } from "../connecting/management.ts";
+import { type Management, unsupportedError } from "../connecting/management.ts";
 import { toDelivery } from "../message.ts";
 import { originalOf } from "../receiving/original.ts";
 import { accepted, type Arrival, Receiver } from "../receiving/receiver.ts";
@@ -98,8 +98,7 @@ export async function* browse(
  * @throws {BabelQueueError} `unsupported` if the management API is absent or refuses the query.
  */
 export async function countMessages(
-  connection: BrokerConnection,
-  clock: Clock,
+  management: Management,
   queue: string,
   reportsMissing: boolean = false,
 ): Promise<QueueSize> {
@@ -113,9 +112,7 @@ export async function countMessages(
     { resource, operation: "getAddress", parameters: [] },
     ...COUNT_ATTRIBUTES.map((attribute) => ({ resource, attribute })),
   ];
-  const { values: [actualAddress, ...counts], failure } = await queryAll(
-    connection,
-    clock,
+  const { values: [actualAddress, ...counts], failure } = await management.queryAll(
     action,
     queries,
   );
@@ -137,8 +134,7 @@ export async function countMessages(
  * exist. Attaching a link is no way to find out, because that could create the queue.
  */
 export async function isMissing(
-  connection: BrokerConnection,
-  clock: Clock,
+  management: Management,
   action: string,
   queue: string,
 ): Promise<boolean> {
@@ -148,7 +144,7 @@ export async function isMissing(
     operation: "getAddress",
     parameters: [],
   };
-  const { failure = "" } = await queryAll(connection, clock, action, [query]);
+  const { failure = "" } = await management.queryAll(action, [query]);
   return failure.includes(NOT_FOUND_CODE);
 }
 
@@ -163,8 +159,7 @@ interface ListedQueue {
 
 /** Lists the anycast (point-to-point) queues, except temporary, internal and `$`-prefixed ones. */
 export async function* listQueues(
-  connection: BrokerConnection,
-  clock: Clock,
+  management: Management,
   signal: AbortSignal | undefined,
 ): AsyncGenerator<string> {
   const filter = JSON.stringify({
@@ -183,7 +178,7 @@ export async function* listQueues(
       parameters: [filter, pageNumber, MAX_PAGE_SIZE],
     };
     const { data } = JSON.parse(
-      String(await queryOne(connection, clock, "list the queues", query)),
+      String(await management.queryOne("list the queues", query)),
     ) as { data: ListedQueue[] };
     for (const { name, address, routingType, temporary, internalQueue } of data) {
       const isHidden = [temporary, internalQueue].map(String).includes("true") ||

@@ -27,7 +27,7 @@ import {
   readAddressSettings,
   readQueueSettings,
 } from "../connecting/settings.ts";
-import { ARTEMIS_PRODUCT, queryOne } from "../connecting/management.ts";
+import { ARTEMIS_PRODUCT, type Management } from "../connecting/management.ts";
 import { resolveShortName, shortNameProblem } from "../connecting/short_names.ts";
 
 /** The AMQP capability that a broker offers if it can delay messages. */
@@ -61,13 +61,14 @@ export function schedulerFaults(broker: BrokerConnection, usesScheduler: boolean
 /** Checks the broker, and the address of each queue and of its dead-letter queue. */
 export async function diagnose(
   broker: BrokerConnection,
+  management: Management,
   clock: Clock,
   usesScheduler: boolean,
   { queues, maxAttempts, signal }: DiagnoseOptions,
 ): Promise<Finding[]> {
   const needs = "run the check against Artemis as a user with the 'manage' permission";
   const readAttribute = (attribute: string): Promise<unknown> =>
-    queryOne(broker, clock, `read '${attribute}'`, { resource: "broker", attribute });
+    management.queryOne(`read '${attribute}'`, { resource: "broker", attribute });
   const findings = [
     ...await runCheck(
       {
@@ -112,8 +113,7 @@ export async function diagnose(
           ok: `the delivery limit of '${queue}' allows all ${maxAttempts} attempts`,
           needs,
         },
-        async () =>
-          limitFaults(queue, await readAddressSettings(broker, clock, queue), maxAttempts),
+        async () => limitFaults(queue, await readAddressSettings(management, queue), maxAttempts),
       ),
       ...await runCheck(
         {
@@ -122,7 +122,7 @@ export async function diagnose(
           ok: `'${queue}' exists and is not set to discard messages`,
           needs,
         },
-        () => queueFaults(broker, clock, queue),
+        () => queueFaults(management, queue),
       ),
       ...await runCheck(
         {
@@ -131,7 +131,7 @@ export async function diagnose(
           ok: `'${deadLetterQueue}' exists and is not set to discard dead letters`,
           needs,
         },
-        () => queueFaults(broker, clock, deadLetterQueue),
+        () => queueFaults(management, deadLetterQueue),
       ),
     );
   }
@@ -155,19 +155,18 @@ function limitFaults(queue: string, settings: AddressSettings, maxAttempts: numb
 
 /** Checks that a queue exists or can be created, and that no setting discards its messages. */
 async function queueFaults(
-  broker: BrokerConnection,
-  clock: Clock,
+  management: Management,
   queue: string,
 ): Promise<Fault[]> {
-  const addressSettings = await readAddressSettings(broker, clock, queue);
-  const queueSettings = await readQueueSettings(broker, clock, queue);
+  const addressSettings = await readAddressSettings(management, queue);
+  const queueSettings = await readQueueSettings(management, queue);
   const shortNameTarget = queueSettings === undefined
-    ? await resolveShortName(broker, clock, queue)
+    ? await resolveShortName(management, queue)
     : undefined;
   if (shortNameTarget !== undefined) {
     // `queue` is a short name: its queue is on an address with another name. Check that queue too.
     // Messages sent to a short name are lost, unless a divert (a forwarding rule) passes them on.
-    const faults = await queueFaults(broker, clock, shortNameTarget.fullName);
+    const faults = await queueFaults(management, shortNameTarget.fullName);
     if (shortNameTarget.divertedTo.length > 0) return faults;
     const message = shortNameProblem(queue, shortNameTarget);
     return [
@@ -179,7 +178,7 @@ async function queueFaults(
   if (queueSettings !== undefined) return faults;
   const cannotAutoCreate = addressSettings.autoCreateQueues === false ||
     (addressSettings.autoCreateAddresses === false &&
-      await isMissing(broker, clock, `look up '${queue}'`, queue));
+      await isMissing(management, `look up '${queue}'`, queue));
   if (cannotAutoCreate) {
     const message = `'${queue}' does not exist, and the broker will not create it automatically`;
     return [...faults, { level: "error", message, cure: "create it as a durable anycast queue" }];

@@ -6,14 +6,16 @@
  * - It puts a message to a multicast address in a new queue, which no subscriber reads.
  *
  * A name is allowed if a divert or a queue on a wildcard address takes its messages, and also if
- * the management API cannot tell. A name that has its queue costs one query.
+ * the management API cannot tell. A name that has its queue costs one query. If the broker is too
+ * full to accept that query, the name is checked again at its next message.
  *
  * @module
  */
 
 import { BoundedMap, type Clock, sleep } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
-import { ARTEMIS_PRODUCT } from "./management.ts";
+import { isFull } from "../errors.ts";
+import type { Management } from "./management.ts";
 import { type QueueSettings, queuesWhere } from "./settings.ts";
 import { readDivertTargets, resolveShortName, shortNameProblem } from "./short_names.ts";
 
@@ -25,17 +27,20 @@ const MAX_NAMES = 10_000;
 /** `due`: a publish awaits the check. An error is a late refusal, which the next publish gets. */
 type NameState = "due" | "allowed" | Error;
 
+/** The result of a check. An error is a refusal, and `brokerFull` means that nothing is known. */
+type Verdict = "allowed" | "brokerFull" | Error;
+
 /** The checks of one transport. */
 export class FirstPublishes {
   readonly #connection: BrokerConnection;
+  readonly #management: Management;
   readonly #clock: Clock;
   readonly #states: Map<string, NameState> = new BoundedMap(MAX_NAMES);
   /** The checks that messages are waiting for, by name. */
   readonly #pendingChecks: Map<string, Promise<Error | undefined>> = new Map();
-  /** True once the management API refuses access. Checks then stop, as it logs each refusal. */
-  #isAccessDenied = false;
 
-  constructor(connection: BrokerConnection, clock: Clock) {
+  constructor(connection: BrokerConnection, management: Management, clock: Clock) {
+    this.#management = management;
     this.#connection = connection;
     this.#clock = clock;
   }
@@ -48,8 +53,7 @@ export class FirstPublishes {
   /** Returns true if messages must wait for `check` before they are sent to this name. */
   needsCheck(name: string): boolean {
     const state = this.#states.get(name) ?? "allowed";
-    return state !== "allowed" && !this.#isAccessDenied &&
-      this.#connection.product === ARTEMIS_PRODUCT;
+    return state !== "allowed" && this.#connection.up && !this.#management.isUnavailable;
   }
 
   /**
@@ -72,43 +76,45 @@ export class FirstPublishes {
 
   async #checkNow(name: string): Promise<Error | undefined> {
     const state = this.#states.get(name);
-    const verdict = state instanceof Error ? Promise.resolve(state) : this.#findRefusal(name);
-    const isInTime = await sleep(this.#clock, MAX_WAIT_MS, verdict);
-    const refusal = isInTime ? await verdict : undefined;
-    if (refusal !== undefined) {
-      // Forget a refusal, so that the name works as soon as the broker's setup is fixed.
+    const pending = state instanceof Error ? Promise.resolve(state) : this.#findVerdict(name);
+    const isInTime = await sleep(this.#clock, MAX_WAIT_MS, pending);
+    const verdict = isInTime ? await pending : "allowed";
+    if (verdict !== "allowed") {
+      // Forget the name, so that its next message is checked. The broker may be fixed by then.
       this.#states.delete(name);
-      return refusal;
+      return verdict === "brokerFull" ? undefined : verdict;
     }
     // After a lost connection, the check is repeated on the next one.
     if (this.#connection.up) this.#states.set(name, "allowed");
-    void verdict.then((lateRefusal) => lateRefusal && this.#states.set(name, lateRefusal));
+    void pending.then((lateVerdict) => {
+      if (lateVerdict === "brokerFull") this.#states.delete(name);
+      else if (lateVerdict !== "allowed") this.#states.set(name, lateVerdict);
+    });
     return undefined;
   }
 
-  async #findRefusal(name: string): Promise<Error | undefined> {
+  async #findVerdict(name: string): Promise<Verdict> {
     try {
       const problem = await this.#findProblem(name);
-      if (problem === undefined || await this.#matchesWildcardQueue(name)) return undefined;
+      if (problem === undefined || await this.#matchesWildcardQueue(name)) return "allowed";
       return new Error(problem);
     } catch (error) {
-      if (Object(error).code === "unsupported") this.#isAccessDenied = true;
-      return undefined;
+      return isFull(error) ? "brokerFull" : "allowed";
     }
   }
 
   async #findProblem(name: string): Promise<string | undefined> {
-    const queues = await queuesWhere(this.#connection, this.#clock, name, "address", name);
+    const queues = await queuesWhere(this.#management, name, "address", name);
     if (queues.some(isAnycast)) return undefined;
     if (queues.length > 0) {
-      const divertTargets = await readDivertTargets(this.#connection, this.#clock, name);
+      const divertTargets = await readDivertTargets(this.#management, name);
       if (divertTargets.length > 0) return undefined;
       const example = queues.find(({ temporary }) => String(temporary) !== "true") ?? queues[0]!;
       return "it is a multicast address, but this client sends to it as anycast, so no subscriber " +
         "would receive the message; send to one of its queues instead, as in " +
         `'${name}::${example["name"]}'`;
     }
-    const target = await resolveShortName(this.#connection, this.#clock, name);
+    const target = await resolveShortName(this.#management, name);
     if (target === undefined || target.divertedTo.length > 0) return undefined;
     return `${shortNameProblem(name, target)}; use the queue's full name, '${target.fullName}'`;
   }
@@ -116,7 +122,7 @@ export class FirstPublishes {
   async #matchesWildcardQueue(name: string): Promise<boolean> {
     const listings = await Promise.all(
       ["#", "*"].map((wildcard) =>
-        queuesWhere(this.#connection, this.#clock, name, "address", wildcard, "CONTAINS")
+        queuesWhere(this.#management, name, "address", wildcard, "CONTAINS")
       ),
     );
     return listings.flat().filter(isAnycast).some(({ address }) =>

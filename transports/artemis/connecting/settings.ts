@@ -5,9 +5,7 @@
  * @module
  */
 
-import type { Clock } from "@bq/core/transport";
-import type { BrokerConnection } from "../connection.ts";
-import { queryOne } from "./management.ts";
+import type { Management } from "./management.ts";
 
 /** An address's `address-settings`, as in `broker.xml`. The broker omits any that are not set. */
 export interface AddressSettings {
@@ -43,13 +41,11 @@ const MAX_QUEUES = 1_000;
 
 /** Returns a queue's `max-delivery-attempts`, or `Infinity` if deliveries are unlimited. */
 export async function readDeliveryLimit(
-  broker: BrokerConnection,
-  clock: Clock,
+  management: Management,
   queue: string,
 ): Promise<number> {
   const { maxDeliveryAttempts: limit = DEFAULT_DELIVERY_LIMIT } = await readAddressSettings(
-    broker,
-    clock,
+    management,
     queue,
   );
   return limit > 0 ? limit : Infinity;
@@ -57,25 +53,23 @@ export async function readDeliveryLimit(
 
 /** Returns the settings of an address. Given `address::queue`, it ignores the queue part. */
 export async function readAddressSettings(
-  broker: BrokerConnection,
-  clock: Clock,
+  management: Management,
   queue: string,
 ): Promise<AddressSettings> {
   const parameters = [queue.split("::")[0]];
   const query = { resource: "broker", operation: "getAddressSettingsAsJSON", parameters };
   return JSON.parse(
-    String(await queryOne(broker, clock, `read the settings of '${queue}'`, query)),
+    String(await management.queryOne(`read the settings of '${queue}'`, query)),
   );
 }
 
 /** Returns the settings of the queue that a name refers to, or undefined if it does not exist. */
 export async function readQueueSettings(
-  broker: BrokerConnection,
-  clock: Clock,
+  management: Management,
   queue: string,
 ): Promise<QueueSettings | undefined> {
   const [address = queue, queueName] = queue.split("::");
-  const queues = await queuesWhere(broker, clock, queue, "address", address);
+  const queues = await queuesWhere(management, queue, "address", address);
   const exactMatch = queues.find((row) => row["name"] === (queueName ?? address));
   // A link to an address without `::` uses an anycast (point-to-point) queue on it, of any name.
   return exactMatch ??
@@ -84,8 +78,7 @@ export async function readQueueSettings(
 
 /** Lists the queues whose `field` matches `value`. `queue` is used only in error messages. */
 export async function queuesWhere(
-  broker: BrokerConnection,
-  clock: Clock,
+  management: Management,
   queue: string,
   field: "address" | "name",
   value: string,
@@ -97,6 +90,6 @@ export async function queuesWhere(
     operation: "listQueues",
     parameters: [filter, 1, MAX_QUEUES],
   };
-  const reply = await queryOne(broker, clock, `read the settings of '${queue}'`, query);
+  const reply = await management.queryOne(`read the settings of '${queue}'`, query);
   return (JSON.parse(String(reply)) as { data: QueueSettings[] }).data;
 }

@@ -7,9 +7,7 @@
  * @module
  */
 
-import type { Clock } from "@bq/core/transport";
-import type { BrokerConnection } from "../connection.ts";
-import { queryAll } from "./management.ts";
+import type { Management } from "./management.ts";
 import { type QueueSettings, queuesWhere } from "./settings.ts";
 
 /** The queue that a short name refers to. */
@@ -26,33 +24,31 @@ export interface ShortNameTarget {
  * costs a query, so call it only after finding no anycast queue on the address of that name.
  */
 export async function resolveShortName(
-  connection: BrokerConnection,
-  clock: Clock,
+  management: Management,
   queue: string,
 ): Promise<ShortNameTarget | undefined> {
   if (queue.includes("::")) return undefined;
-  const candidates = await queuesWhere(connection, clock, queue, "name", queue);
+  const candidates = await queuesWhere(management, queue, "name", queue);
   const settings = candidates.find(({ name, address }) => name === queue && address !== queue);
   if (settings === undefined) return undefined;
-  const divertedTo = await readDivertTargets(connection, clock, queue);
+  const divertedTo = await readDivertTargets(management, queue);
   return { fullName: `${settings["address"]}::${queue}`, settings, divertedTo };
 }
 
 /** Returns the addresses to which diverts forward the messages for `address`. */
 export async function readDivertTargets(
-  connection: BrokerConnection,
-  clock: Clock,
+  management: Management,
   address: string,
 ): Promise<string[]> {
   const action = `read the diverts of '${address}'`;
-  const { values: [divertNames] } = await queryAll(connection, clock, action, [
+  const { values: [divertNames] } = await management.queryAll(action, [
     { resource: "broker", attribute: "divertNames" },
   ]);
   if (!Array.isArray(divertNames) || divertNames.length === 0) return [];
   const queries = divertNames.flatMap((name) =>
     ["address", "forwardingAddress"].map((attribute) => ({ resource: `divert.${name}`, attribute }))
   );
-  const { values } = await queryAll(connection, clock, action, queries);
+  const { values } = await management.queryAll(action, queries);
   // `values` alternates between a divert's source address and its comma-separated targets.
   return divertNames.flatMap((_, index) =>
     values[2 * index] === address ? String(values[2 * index + 1]).trim().split(/\s*,\s*/) : []

@@ -15,8 +15,8 @@
  */
 
 import { asError, type Clock, ConnectionError } from "@bq/core/transport";
-import type { BrokerConnection } from "../connection.ts";
-import { ARTEMIS_PRODUCT, queryAll } from "./management.ts";
+import { isFull } from "../errors.ts";
+import { isUnsupported, type Management } from "./management.ts";
 import { resolveShortName, shortNameProblem } from "./short_names.ts";
 
 /** Only one page of this many queues is read for an address. */
@@ -40,17 +40,17 @@ interface AddressInfo {
 
 /** Checks names before a link uses them. Without the permission `manage`, it refuses nothing. */
 export class Topics {
-  readonly #connection: BrokerConnection;
+  readonly #management: Management;
   readonly #clock: Clock;
   /** The plain addresses to check before every link. For the others, see `first_publishes.ts`. */
   readonly #watchedAddresses: Set<string> = new Set();
   /** The latest approval by `checkMove`. `move` is the source and target, joined by `\n`. */
   #lastApproval: { readonly move: string; readonly untilMs: number } | undefined;
-  /** True once the management API refuses access. Checks then stop, as it logs each refusal. */
-  #isAccessDenied = false;
+  /** The names whose latest `check` met a full broker. */
+  readonly #uncheckedNames: Set<string> = new Set();
 
-  constructor(connection: BrokerConnection, clock: Clock) {
-    this.#connection = connection;
+  constructor(management: Management, clock: Clock) {
+    this.#management = management;
     this.#clock = clock;
   }
 
@@ -62,7 +62,12 @@ export class Topics {
   /** Returns true if `check` must be called before a link is attached to this name. */
   needsCheck(queue: string): boolean {
     const mayBeTopic = queue.includes("::") || this.#watchedAddresses.has(queue);
-    return mayBeTopic && !this.#isAccessDenied && this.#connection.product === ARTEMIS_PRODUCT;
+    return mayBeTopic && !this.#management.isUnavailable;
+  }
+
+  /** Returns true if the broker was too full for this name's `check`, which must be repeated. */
+  isUnchecked(queue: string): boolean {
+    return this.#uncheckedNames.has(queue);
   }
 
   /**
@@ -73,15 +78,20 @@ export class Topics {
    * @throws {ConnectionError} if the link would change a topic, or send to a short name.
    */
   async check(action: string, queue: string): Promise<boolean> {
+    this.#uncheckedNames.delete(queue);
     // `null` means that the query failed, and `undefined` that no address was found. On a failure,
     // allow the link: a broker may be too full to accept a query, and workers must still drain it.
-    const address = await this.#readAddress(action, queue).catch(() => null);
+    const onFailure = (error: unknown): null => {
+      if (isFull(error)) this.#uncheckedNames.add(queue);
+      return null;
+    };
+    const address = await this.#readAddress(action, queue).catch(onFailure);
     if (address === null) return false;
     // The address is now known to be a topic, so check later links to its plain name too.
     if (address?.isMulticastOnly) this.watch(queue);
     const refusal = (address && checkTopicUse(action, queue, address)) ??
-      await this.#checkShortName(action, queue, address).catch(() => undefined);
-    if (refusal !== undefined) throw refusal;
+      await this.#checkShortName(action, queue, address).catch(onFailure);
+    if (refusal) throw refusal;
     return address !== undefined && hasQueue(address, queue);
   }
 
@@ -90,7 +100,7 @@ export class Topics {
    * itself failed. It never rejects.
    */
   async checkMove(source: string, queue: string): Promise<Error | undefined> {
-    if (this.#isAccessDenied) return undefined;
+    if (this.#management.isUnavailable) return undefined;
     const move = `${source}\n${queue}`;
     const nowMs = this.#clock.elapsed();
     if (this.#lastApproval?.move === move && nowMs < this.#lastApproval.untilMs) return undefined;
@@ -110,9 +120,9 @@ export class Topics {
     address: AddressInfo | undefined,
   ): Promise<Error | undefined> {
     const hasAnycastQueue = address?.queues.some(({ routingType }) => routingType === "ANYCAST");
-    if (hasAnycastQueue || this.#isAccessDenied) return undefined;
-    const shortNameTarget = await resolveShortName(this.#connection, this.#clock, queue).catch(
-      (error) => Object(error).code === "unsupported" ? undefined : Promise.reject(error),
+    if (hasAnycastQueue || this.#management.isUnavailable) return undefined;
+    const shortNameTarget = await resolveShortName(this.#management, queue).catch(
+      (error) => isUnsupported(error) ? undefined : Promise.reject(error),
     );
     if (shortNameTarget === undefined || shortNameTarget.divertedTo.length > 0) return undefined;
     return new ConnectionError(
@@ -126,9 +136,7 @@ export class Topics {
     const name = addressOf(queue);
     const filter = JSON.stringify({ field: "address", operation: "EQUALS", value: name });
     try {
-      const { values: [routingTypesJson, queuesJson], failure } = await queryAll(
-        this.#connection,
-        this.#clock,
+      const { values: [routingTypesJson, queuesJson], failure } = await this.#management.queryAll(
         action,
         [
           { resource: `address.${name}`, operation: "getRoutingTypesAsJSON", parameters: [] },
@@ -142,8 +150,7 @@ export class Topics {
         queues: data,
       };
     } catch (error) {
-      if (Object(error).code !== "unsupported") throw error;
-      this.#isAccessDenied = true;
+      if (!isUnsupported(error)) throw error;
     }
   }
 }

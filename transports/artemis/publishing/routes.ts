@@ -61,7 +61,7 @@ export function publish(
       // These must reach exactly this queue, so the target may be `address::queue`.
       return firstOf(copyTargets.targetFor(queue), signal).then(
         (target) => {
-          if (route.kind === "timer" && mayBeTopic(target, setup)) {
+          if (route.kind === "timer" && mayBeTopic(target)) {
             setup.firstPublishes.announce(target.name);
           }
           const error = route.kind === "putBack" ? checkPutBack(target, amqpMessages) : undefined;
@@ -79,9 +79,9 @@ export function publish(
   }
 }
 
-/** Returns true if the management API was able to look the target up, and found no anycast queue. */
-function mayBeTopic({ settings, isAssumed }: CopyTarget, { deliveryLimits }: SourceSetup): boolean {
-  return settings?.["routingType"] !== "ANYCAST" && !isAssumed && !deliveryLimits.isRefused;
+/** Returns true if the target's lookup has finished, and found no anycast queue. */
+function mayBeTopic({ settings, isAssumed }: CopyTarget): boolean {
+  return settings?.["routingType"] !== "ANYCAST" && !isAssumed;
 }
 
 function noSchedulerError(queue: string): Error {

@@ -13,9 +13,9 @@
 
 import { sleep, type TransportContext } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
+import { isUnsupported, type Management } from "../connecting/management.ts";
 import { type QueueSettings, readQueueSettings } from "../connecting/settings.ts";
 import { resolveShortName, shortNameProblem } from "../connecting/short_names.ts";
-import type { DeliveryLimits } from "./delivery_limits.ts";
 
 /**
  * How long copies wait for a lookup after an earlier query has timed out. If the management API has
@@ -37,17 +37,14 @@ export interface CopyTarget {
 export class CopyTargets {
   readonly #connection: BrokerConnection;
   readonly #context: TransportContext;
-  /** Used only to learn whether the management API has refused a query or not replied. */
-  readonly #deliveryLimits: DeliveryLimits;
+  readonly #management: Management;
   /** Pending and successful lookups by queue. A failed one is removed, so the next copy retries. */
   readonly #lookups: Map<string, Promise<CopyTarget>> = new Map();
-  /** True if the latest lookup got no reply on a working connection. */
-  #wasLastLookupUnanswered = false;
 
-  constructor(connection: BrokerConnection, context: TransportContext, limits: DeliveryLimits) {
+  constructor(connection: BrokerConnection, management: Management, context: TransportContext) {
     this.#connection = connection;
     this.#context = context;
-    this.#deliveryLimits = limits;
+    this.#management = management;
   }
 
   /**
@@ -60,8 +57,7 @@ export class CopyTargets {
     const cached = this.#lookups.get(queue);
     if (cached !== undefined) return cached;
     const lookup = this.#lookUp(queue);
-    const isApiResponsive = !this.#wasLastLookupUnanswered && !this.#deliveryLimits.isUnanswered;
-    const target = isApiResponsive ? lookup : this.#awaitBriefly(queue, lookup);
+    const target = this.#management.isUnanswered ? this.#awaitBriefly(queue, lookup) : lookup;
     this.#lookups.set(queue, target);
     // `target` may resolve to an assumed name, so replace it once the lookup has the real answer.
     lookup.then(
@@ -81,22 +77,19 @@ export class CopyTargets {
   }
 
   async #lookUp(queue: string): Promise<CopyTarget> {
-    const connection = this.#connection;
-    const { clock } = this.#context;
+    const management = this.#management;
     // Do not query again after a refusal, because the broker logs each one.
-    if (this.#deliveryLimits.isRefused) return { name: queue };
+    if (management.isUnavailable) return { name: queue };
     try {
-      const settings = await readQueueSettings(connection, clock, queue);
-      this.#wasLastLookupUnanswered = false;
+      const settings = await readQueueSettings(management, queue);
       if (settings !== undefined) return { name: queue, settings };
     } catch (error) {
-      if (!connection.up) throw error;
-      if (Object(error).code === "unsupported") return { name: queue };
+      if (!this.#connection.up) throw error;
+      if (isUnsupported(error)) return { name: queue };
       // The connection works, so the failure may be permanent. Throwing would block every copy.
-      this.#wasLastLookupUnanswered = true;
       return { name: queue, isAssumed: true };
     }
-    const shortNameTarget = await resolveShortName(connection, clock, queue);
+    const shortNameTarget = await resolveShortName(management, queue);
     if (shortNameTarget === undefined) return { name: queue };
     const { fullName, settings, divertedTo } = shortNameTarget;
     // The short name is safe if a divert (a forwarding rule) leads to the queue's own address.

@@ -7,37 +7,29 @@
 
 import { Once, sleep, type TransportContext } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
+import type { Management } from "../connecting/management.ts";
 import { readDeliveryLimit } from "../connecting/settings.ts";
+import { isFull } from "../errors.ts";
 
 /** How long `load` waits for the reply. Closing a subscription waits for `load`. */
 const LEARN_TIMEOUT_MS = 2_000;
 
 /**
  * Caches each queue's limit. A failed query is not repeated, because the broker logs each refusal.
- * The exception is a query that failed because the connection was lost.
+ * The exception is a query that failed because the connection was lost or the broker was full.
  */
 export class DeliveryLimits {
   readonly #connection: BrokerConnection;
+  readonly #management: Management;
   readonly #context: TransportContext;
   readonly #limits: Map<string, number> = new Map();
   /** The queues for which `warnOfLargeMessage` has already warned. */
   readonly #largeMessageWarnings: Once = new Once();
-  #isRefused = false;
-  #isUnanswered = false;
 
-  constructor(connection: BrokerConnection, context: TransportContext) {
+  constructor(connection: BrokerConnection, management: Management, context: TransportContext) {
     this.#connection = connection;
+    this.#management = management;
     this.#context = context;
-  }
-
-  /** True once the management API has refused this user, or turned out to be absent. */
-  get isRefused(): boolean {
-    return this.#isRefused;
-  }
-
-  /** True if the latest query got no reply on a working connection. */
-  get isUnanswered(): boolean {
-    return this.#isUnanswered;
   }
 
   /** Returns a queue's limit, or `Infinity` if it has none or the limit is not known. */
@@ -69,16 +61,10 @@ export class DeliveryLimits {
 
   async #fetchLimit(queue: string): Promise<void> {
     try {
-      this.#limits.set(
-        queue,
-        await readDeliveryLimit(this.#connection, this.#context.clock, queue),
-      );
-      this.#isUnanswered = false;
+      this.#limits.set(queue, await readDeliveryLimit(this.#management, queue));
     } catch (error) {
-      if (Object(error).code === "unsupported") this.#isRefused = true;
-      this.#isUnanswered = this.#connection.up && !this.#isRefused;
-      // After a lost connection, let the next `load` try again.
-      if (!this.#connection.up) this.#limits.delete(queue);
+      // Let the next `load` try again.
+      if (!this.#connection.up || isFull(error)) this.#limits.delete(queue);
     }
     if (this.limitFor(queue) > 1) return;
     this.#context.emit({

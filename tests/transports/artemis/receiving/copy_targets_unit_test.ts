@@ -13,7 +13,10 @@
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
 import { fakeClock } from "@bq/core/testing";
-import { ARTEMIS_PRODUCT } from "../../../../transports/artemis/connecting/management.ts";
+import {
+  ARTEMIS_PRODUCT,
+  Management,
+} from "../../../../transports/artemis/connecting/management.ts";
 import type { BrokerConnection } from "../../../../transports/artemis/connection.ts";
 import { CopyTargets } from "../../../../transports/artemis/receiving/copy_targets.ts";
 import { DeliveryLimits } from "../../../../transports/artemis/receiving/delivery_limits.ts";
@@ -45,9 +48,10 @@ for (const firstQuery of ["lookup", "startup query"]) {
   test(`after a ${firstQuery} times out, targetFor() waits only 250 ms, and its lookup continues in the background`, async () => {
     const clock = fakeClock();
     const transportContext = { ...context(), clock };
-    const management = new FakeManagementApi();
-    const limits = new DeliveryLimits(management.connection, transportContext);
-    const targets = new CopyTargets(management.connection, transportContext, limits);
+    const api = new FakeManagementApi();
+    const management = new Management(api.connection, clock);
+    const limits = new DeliveryLimits(api.connection, management, transportContext);
+    const targets = new CopyTargets(api.connection, management, transportContext);
     const timedOut = firstQuery === "lookup"
       ? targets.targetFor("invoices")
       : limits.load("invoices");
@@ -61,14 +65,14 @@ for (const firstQuery of ["lookup", "startup query"]) {
     assert.equal((await pendingTarget).name, "invoices");
     assert.equal((await targets.targetFor("invoices")).name, "invoices");
     // The query that timed out, and one that both calls share.
-    assert.equal(management.queries.length, 2);
+    assert.equal(api.queries.length, 2);
 
     // The API recovers, and replies to the lookup's three queries in turn.
     const queuesByAddress = JSON.stringify({ data: [] });
     const queuesByName = JSON.stringify({ data: [{ name: "invoices", address: "shop" }] });
     const diverts: string[] = [];
     for (const value of [queuesByAddress, queuesByName, diverts]) {
-      management.answer(value);
+      api.answer(value);
       await clock.advance(1);
     }
     assert.equal((await targets.targetFor("invoices")).name, "shop::invoices");

@@ -24,9 +24,11 @@ import assert from "node:assert/strict";
 import { linkOf } from "../../../../features/companion/admin.ts";
 import { linePages } from "../../../../features/companion/fair/line_reader.ts";
 import { CopyTargets } from "../../../../transports/artemis/receiving/copy_targets.ts";
-import { DeliveryLimits } from "../../../../transports/artemis/receiving/delivery_limits.ts";
 import { Filters, unsafeFields } from "../../../../transports/artemis/receiving/filters.ts";
-import { ARTEMIS_PRODUCT } from "../../../../transports/artemis/connecting/management.ts";
+import {
+  ARTEMIS_PRODUCT,
+  Management,
+} from "../../../../transports/artemis/connecting/management.ts";
 import type { BrokerConnection } from "../../../../transports/artemis/connection.ts";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
@@ -253,8 +255,8 @@ test("check() repeats a failed filter query for each copy, unless the broker ref
       throw Object.assign(new Error("no answer"), { code });
     };
     const connection = { up, product: ARTEMIS_PRODUCT, session } as unknown as BrokerConnection;
-    const limits = new DeliveryLimits(connection, context());
-    const filters = new Filters(context(), new CopyTargets(connection, context(), limits));
+    const management = new Management(connection, context().clock);
+    const filters = new Filters(context(), new CopyTargets(connection, management, context()));
     for (let copy = 0; copy < 3; copy++) await filters.check("orders");
     assert.deepEqual({ up, code, queries }, { up, code, queries: expectedQueries });
   }

@@ -7,7 +7,7 @@
 
 import { ConnectionError, firstOf, type PublishOutcome } from "@bq/core/transport";
 import type { KafkaClient } from "./client.ts";
-import { CREATE_TOPIC_ADVICE, isNotAuthorized, textOf } from "./errors.ts";
+import { CREATE_TOPIC_ADVICE, isNotAuthorized, refusesSettings, textOf } from "./errors.ts";
 import { awaitTopics, DEAD_LETTER_SETTINGS } from "./new_topics.ts";
 
 /** The dead-letter topics that one transport writes to. */
@@ -58,11 +58,8 @@ export class DeadLetterTopics {
       const configs = { ...DEAD_LETTER_SETTINGS, ...await this.#sizeLimitOf(workTopic) };
       await client.createTopics([{ topic, configs, ...(replicas !== undefined && { replicas }) }]);
     } catch (cause) {
-      const advice = isNotAuthorized(cause)
-        ? `give the user the right Create on that topic, or ${CREATE_TOPIC_ADVICE}`
-        : CREATE_TOPIC_ADVICE;
       throw new ConnectionError(
-        `Cannot create the missing topic '${topic}': ${textOf(cause)}; ${advice}`,
+        `Cannot create the missing topic '${topic}': ${textOf(cause)}; ${adviceFor(cause)}`,
         { cause },
       );
     }
@@ -78,4 +75,17 @@ export class DeadLetterTopics {
     const maxBytes = settings?.get(workTopic)?.get("max.message.bytes");
     return maxBytes === undefined ? {} : { "max.message.bytes": maxBytes };
   }
+}
+
+/** Says how to get a topic that the worker has failed to create. */
+function adviceFor(cause: unknown): string {
+  // `createTopics` asks for the same retention, so it would be refused too.
+  if (refusesSettings(cause)) {
+    return "the cluster does not allow the settings that the worker asks for, which include an " +
+      "unlimited retention, so create the topic with the cluster's own tools, and give it the " +
+      "longest retention allowed";
+  }
+  return isNotAuthorized(cause)
+    ? `give the user the right Create on that topic, or ${CREATE_TOPIC_ADVICE}`
+    : CREATE_TOPIC_ADVICE;
 }

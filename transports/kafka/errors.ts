@@ -99,6 +99,12 @@ const TEMPORARY_ERRORS: ReadonlySet<string> = new Set([
 
 const UNKNOWN_TOPIC_ERRORS: ReadonlySet<string> = new Set(["UNKNOWN_TOPIC_OR_PARTITION"]);
 
+/** Errors with which a cluster refuses a new topic's settings, such as an unlimited retention. */
+const REFUSED_SETTINGS_ERRORS: ReadonlySet<string> = new Set([
+  "POLICY_VIOLATION",
+  "INVALID_CONFIG",
+]);
+
 const EXISTING_TOPIC_ERRORS: ReadonlySet<string> = new Set(["TOPIC_ALREADY_EXISTS"]);
 
 /** One error under its names in kafkajs and in `@platformatic/kafka`. */
@@ -462,6 +468,11 @@ export class InDoubtError extends Error {
 /** Returns true if the broker denied the request because the Kafka user is missing an ACL. */
 export function isNotAuthorized(error: unknown): boolean {
   return hasProtocolError(error, AUTHORIZATION_ERRORS);
+}
+
+/** Returns true if the cluster does not allow the settings of a topic that was to be created. */
+export function refusesSettings(error: unknown): boolean {
+  return hasProtocolError(error, REFUSED_SETTINGS_ERRORS);
 }
 
 /** Names the ACLs that a write needs if `error` is an authorization error. Otherwise undefined. */

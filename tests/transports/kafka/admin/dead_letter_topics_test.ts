@@ -13,6 +13,8 @@ import assert from "node:assert/strict";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { test } from "../../../fixtures/harness.ts";
+import type { KafkaClient } from "../../../../transports/kafka/client.ts";
+import { DeadLetterTopics } from "../../../../transports/kafka/dead_letter_topics.ts";
 import { awaitTopics } from "../../../../transports/kafka/new_topics.ts";
 import { replicationFactorOf } from "../../../../transports/kafka/clients/replication.ts";
 import { uniqueName } from "../fixture.ts";
@@ -87,6 +89,28 @@ for (const [name, clientOf] of Object.entries(CLIENTS)) {
     TEST_OPTIONS,
   );
 }
+
+test(
+  "if the cluster refuses the topic's settings, the error advises its own tools instead of createTopics()",
+  () =>
+    withGroupFixture(broker(), {}, async ({ fixture: { client } }) => {
+      // This broker allows any retention, so it is given one that it refuses with INVALID_CONFIG.
+      const configs = { "retention.ms": "-2" };
+      const refusedClient: Partial<KafkaClient> = {
+        partitions: (topics) => client.partitions(topics),
+        configs: () => Promise.resolve(new Map()),
+        createTopics: ([topic]) => client.createTopics([{ ...topic!, replicas: 1, configs }]),
+      };
+      const writing = new DeadLetterTopics(refusedClient as KafkaClient)
+        .write(uniqueName(), "orders", new AbortController().signal, () => assert.fail("written"));
+      await assert.rejects(writing, ({ message }: Error) => {
+        assert.match(message, /create the topic with the cluster's own tools/);
+        assert.doesNotMatch(message, /createTopics/);
+        return true;
+      });
+    }),
+  TEST_OPTIONS,
+);
 
 test("the replication factor ignores the extra replicas of a partition that is being moved", () => {
   assert.equal(replicationFactorOf([{ replicas: [1, 2, 3, 4] }, { replicas: [1, 2] }]), 2);

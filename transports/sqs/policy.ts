@@ -33,11 +33,29 @@ export const MAX_RETENTION_SECONDS = 1_209_600;
 /** SQS requires the name of every FIFO queue to end with this. */
 const FIFO_SUFFIX = ".fifo";
 
-/** A FIFO queue needs a FIFO dead-letter queue, so `suffix` goes before `.fifo`. Contract: G34. */
+/** The longest queue name that SQS allows, including `.fifo`. */
+const MAX_NAME_LENGTH = 80;
+
+/**
+ * Names a queue's dead-letter queue. A FIFO queue needs a FIFO one, so `suffix` goes before `.fifo`.
+ * If the name is too long, the end of the queue's part is replaced by a hash. Contract: G34.
+ */
 function sqsDeadLetterQueue(queue: string, suffix: string = "-dlq"): string {
-  return queue.endsWith(FIFO_SUFFIX)
-    ? queue.slice(0, -FIFO_SUFFIX.length) + suffix + FIFO_SUFFIX
-    : queue + suffix;
+  const fifoSuffix = queue.endsWith(FIFO_SUFFIX) ? FIFO_SUFFIX : "";
+  const base = queue.slice(0, queue.length - fifoSuffix.length);
+  const ending = suffix + fifoSuffix;
+  if (base.length + ending.length <= MAX_NAME_LENGTH) return base + ending;
+  const hashedEnding = `-${hashOf(base)}${ending}`;
+  return base.slice(0, Math.max(0, MAX_NAME_LENGTH - hashedEnding.length)) + hashedEnding;
+}
+
+/** Returns the 32-bit FNV-1a hash, in hex. Queues are named after it, so never change it. */
+function hashOf(name: string): string {
+  let hash = 0x811c9dc5;
+  for (let index = 0; index < name.length; index++) {
+    hash = Math.imul(hash ^ name.charCodeAt(index), 0x01000193);
+  }
+  return (hash >>> 0).toString(16).padStart(8, "0");
 }
 
 /**

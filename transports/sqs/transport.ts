@@ -67,7 +67,8 @@ export interface SqsTransport extends Transport {
    * Creates queues for development and tests, each with a dead-letter queue and a RedrivePolicy.
    * The transport must be open, so call the client's `connect()` first.
    *
-   * The queues keep the default retention, which is 4 days on SQS.
+   * A work queue gets the default retention, which is 4 days on SQS, and a new dead-letter queue
+   * gets 14 days. An existing queue is not changed.
    *
    * @param queues The queue names. The name of a FIFO queue ends with `.fifo`.
    * @param options The RedrivePolicy's limit and the visibility timeout.

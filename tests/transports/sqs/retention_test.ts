@@ -1,13 +1,19 @@
 /**
  * Tests that `diagnose()` (`transports/sqs/admin/diagnose.ts`) warns about the settings with which
  * SQS loses confirmed messages. The test first shows the loss, and then checks the warning.
+ * Also tests the retention that `createQueues` sets.
  *
  * @module
  * @level long
  */
 
 import assert from "node:assert/strict";
-import { CreateQueueCommand, ReceiveMessageCommand } from "@aws-sdk/client-sqs";
+import {
+  CreateQueueCommand,
+  GetQueueAttributesCommand,
+  GetQueueUrlCommand,
+  ReceiveMessageCommand,
+} from "@aws-sdk/client-sqs";
 import { sqs } from "@bq/sqs";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
@@ -61,3 +67,38 @@ test(
   }),
   { ignore },
 );
+
+const DEAD_LETTER_QUEUES = [
+  { what: "gives a new dead-letter queue 14 days", existing: undefined, expected: "1209600" },
+  { what: "leaves an existing dead-letter queue unchanged", existing: "86400", expected: "86400" },
+];
+
+for (const { what, existing, expected } of DEAD_LETTER_QUEUES) {
+  test(
+    `createQueues() ${what}, even if the queue's name has 80 characters`,
+    withTransports(async (open) => {
+      const client = bareClient(broker().url);
+      try {
+        const transport = sqs(optionsFor(broker().url));
+        await open(transport);
+        const queue = freshQueue().padEnd(80, "x");
+        const QueueName = transport.policy.deadLetterQueue(queue);
+        if (existing !== undefined) {
+          const Attributes = { MessageRetentionPeriod: existing };
+          await client.send(new CreateQueueCommand({ QueueName, Attributes }));
+        }
+
+        await transport.createQueues([queue]);
+
+        const { QueueUrl } = await client.send(new GetQueueUrlCommand({ QueueName }));
+        const { Attributes } = await client.send(
+          new GetQueueAttributesCommand({ QueueUrl, AttributeNames: ["MessageRetentionPeriod"] }),
+        );
+        assert.equal(Attributes?.MessageRetentionPeriod, expected);
+      } finally {
+        client.destroy();
+      }
+    }),
+    { ignore },
+  );
+}

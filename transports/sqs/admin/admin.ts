@@ -13,10 +13,10 @@ import {
   refuseOption,
 } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
-import { connectionError, isDenied } from "../errors.ts";
+import { connectionError, isDenied, isExistingQueue } from "../errors.ts";
 import { fifoAttributesOf } from "../publishing/fifo.ts";
 import { OPTION_CHECKS, type ResolvedOptions } from "../options.ts";
-import { sqsPolicy } from "../policy.ts";
+import { MAX_RETENTION_SECONDS, sqsPolicy } from "../policy.ts";
 import { createQueue, readAttributes } from "../publishing/queues.ts";
 
 /** Options of `createQueues`. */
@@ -115,7 +115,12 @@ export async function createQueues(
     createQueue(connection, queue, { ...fifoAttributesOf(queue, transportOptions), ...extra });
   for (const queue of queues) {
     const deadLetterQueue = sqsPolicy().deadLetterQueue(queue);
-    await create(deadLetterQueue, {});
+    await create(deadLetterQueue, { MessageRetentionPeriod: String(MAX_RETENTION_SECONDS) })
+      .catch((error) => {
+        if (!isExistingQueue(error.cause)) throw error;
+        // An existing queue keeps its retention, but its other attributes must still match.
+        return create(deadLetterQueue, {});
+      });
     const [deadLetterTargetArn] = await readAttributes(connection, "inspect", deadLetterQueue, [
       "QueueArn",
     ]);

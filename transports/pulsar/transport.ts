@@ -134,7 +134,7 @@ export function pulsar(
           : toMessage(message);
       });
       const isRedrive = messages.some(({ from, native }) =>
-        from === undefined ? native !== undefined : from.queue !== queue
+        native !== undefined || (from !== undefined && from.queue !== queue)
       );
       if (!isRedrive) return publisher.publish(queue, pulsarMessages, signal);
       const setup = { admin, publisher, options: resolved, clock: connections.context.clock };

@@ -10,6 +10,7 @@
  */
 
 import assert from "node:assert/strict";
+import { exportMessages, planImport } from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
 import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/mod.ts";
@@ -148,4 +149,32 @@ it("redrive() keeps a dead letter whose subscription was deleted, and everyGroup
   let runs = 0;
   await bq.handle(SAMPLE_URN, () => void runs++).consume(ONE_MESSAGE);
   assert.equal(runs, 1);
+});
+
+it("an import refuses a message for a deleted subscription, until that subscription is created", async (fixture) => {
+  await fixture.createSubscription("billing");
+  const billing = fixture.client({ maxAttempts: 1, deadLetter: true }, { subscription: "billing" });
+  billing.bq.handle(SAMPLE_URN, () => Promise.reject(new Error("no")));
+  await billing.bq.publish(SAMPLE_URN, {});
+  await billing.bq.consume(ONE_MESSAGE);
+  const lines = await Array.fromAsync(exportMessages(billing.bq, fixture.dead));
+  await billing.bq.close();
+  await fixture.createSubscription("payments");
+  const billingPath = `${topicPath(fixture.queue)}/subscription/billing?force=true`;
+  await callAdminApi(fixture.place, "DELETE", billingPath);
+
+  const { bq } = fixture.client({}, { subscription: "payments" });
+  const planLines = (): ReturnType<typeof planImport> =>
+    planImport(bq, () => lines, { queue: fixture.queue });
+  const refused = await (await planLines()).apply();
+  assert.equal(refused.done, 0);
+  assert.match(
+    String(refused.error),
+    /'billing', which does not exist.*Create that subscription/,
+  );
+
+  await fixture.createSubscription("billing");
+  assert.equal((await (await planLines()).apply()).done, 1);
+  const restored = fixture.client({}, { subscription: "billing" }).bq.handle(SAMPLE_URN, () => {});
+  assert.equal((await restored.consume(ONE_MESSAGE)).handled, 1);
 });

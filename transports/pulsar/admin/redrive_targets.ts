@@ -1,5 +1,5 @@
 /**
- * Refuses to redrive a message to a subscription that no longer exists.
+ * Refuses to redrive or import a message to a subscription that no longer exists.
  *
  * A redriven dead letter is _marked_ for the subscription in which it failed (see `message.ts`).
  * The workers of every other subscription acknowledge it without handling it, so it would be lost.
@@ -63,7 +63,7 @@ async function readSubscriptions(
 
 function refusalOutcome(queue: string, subscription: string): PublishOutcome {
   const reason = `the message is meant for the subscription '${subscription}', which does not ` +
-    "exist, so no worker would handle it. Redrive it with the option 'everyGroup' " +
-    "(--every-group) to deliver it to every subscription";
+    "exist, so no worker would handle it. Create that subscription, or redrive the message with " +
+    "the option 'everyGroup' (--every-group) to deliver it to every subscription";
   return failedOutcome(`publish to '${queue}'`, new Error(reason));
 }

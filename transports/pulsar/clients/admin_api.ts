@@ -32,6 +32,8 @@ const REQUEST_TIMEOUT_MS = 10_000;
 /** Maximum number of backlog entries that `nullValue` examines. Each costs one request. */
 const NULL_VALUE_SEARCH_LIMIT = 200;
 
+const EARLIEST_MESSAGE_ID = { ledgerId: -1, entryId: -1, partitionIndex: -1 };
+
 const NO_ADMIN_URL_REASON = "the option 'adminUrl' is not set";
 
 /** The broker's statistics for one consumer, combined over all partitions. */
@@ -379,8 +381,29 @@ export class Admin {
   }
 
   /** Lists the names of a topic's subscriptions. Returns undefined if the topic does not exist. */
-  subscriptions(topic: Topic): Promise<readonly string[] | undefined> {
-    return this.#getTopicJson<string[]>(topic, "subscriptions");
+  subscriptions(topic: Topic, signal?: AbortSignal): Promise<readonly string[] | undefined> {
+    return this.#getTopicJson<string[]>(topic, "subscriptions", signal);
+  }
+
+  /**
+   * Creates a subscription at the topic's earliest message.
+   *
+   * @throws {StatusError} if the broker refuses, with 409 if the subscription exists.
+   */
+  createSubscription(topic: Topic, name: string, signal: AbortSignal): Promise<void> {
+    const path = `/admin/v2/${topic.path}/subscription/${encodeURIComponent(name)}`;
+    return withTimeout(
+      REQUEST_TIMEOUT_MS,
+      this.#clock,
+      signal,
+      (deadline) => put(this.#options, path, EARLIEST_MESSAGE_ID, deadline),
+    );
+  }
+
+  /** Returns the broker's major version, or `NaN` if the response is not a version. */
+  async majorVersion(signal: AbortSignal): Promise<number> {
+    const { text } = await this.#getWithTimeout("/admin/v2/brokers/version", signal);
+    return Number(/^"?(\d+)\./.exec(text)?.[1]);
   }
 
   /** Lists the full names of the namespace's topics. `dateMs` is the broker's Unix time. */

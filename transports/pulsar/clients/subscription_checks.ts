@@ -15,28 +15,18 @@
  * @module
  */
 
-import {
-  BoundedMap,
-  firstOf,
-  messageOf,
-  sleep,
-  type TransportContext,
-  withTimeout,
-} from "@bq/core/transport";
+import { BoundedMap, firstOf, messageOf, sleep, type TransportContext } from "@bq/core/transport";
 import { Topic } from "../connecting/topics.ts";
 import { CONFLICT, FORBIDDEN, statusOf, UNAUTHORIZED } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { type Admin, noSubscriptionFault } from "./admin_api.ts";
-import { put } from "./http.ts";
 
 /** How long messages wait for a check. A slower check continues in the background. */
 const MAX_WAIT_MS = 2_000;
-const CREATE_TIMEOUT_MS = 10_000;
 /** How long `close` waits for pending checks. */
 const CLOSE_WAIT_MS = 500;
 /** Maximum number of queues whose check is remembered. The oldest are evicted. */
 const MAX_CHECKED_QUEUES = 1_000;
-const EARLIEST_MESSAGE_ID = { ledgerId: -1, entryId: -1, partitionIndex: -1 };
 
 /** The checks of one transport. */
 export class SubscriptionChecks {
@@ -127,7 +117,7 @@ export class SubscriptionChecks {
     }
     const topic = Topic.of(queue, this.#options);
     try {
-      await this.#createSubscription(topic);
+      await this.#admin.createSubscription(topic, subscription, this.#aborter.signal);
       this.#warn(
         `'${topic.name}' had no subscription, so this client created '${subscription}' to keep ` +
           "its messages. If the workers use another name, give publishers the same option " +
@@ -153,17 +143,6 @@ export class SubscriptionChecks {
       .discardsMessages(Topic.of(queue, this.#options), signal).catch(() => undefined);
     if (discardsMessages === false) this.#verifiedQueues.set(queue, true);
     return discardsMessages === true && !signal.aborted;
-  }
-
-  #createSubscription(topic: Topic): Promise<void> {
-    const subscription = encodeURIComponent(this.#options.subscription);
-    const path = `/admin/v2/${topic.path}/subscription/${subscription}`;
-    return withTimeout(
-      CREATE_TIMEOUT_MS,
-      this.#context.clock,
-      this.#aborter.signal,
-      (deadline) => put(this.#options, path, EARLIEST_MESSAGE_ID, deadline),
-    );
   }
 
   #warnOfNoSubscription(queue: string, detail: string = ""): void {

@@ -34,6 +34,7 @@ import type { ResolvedOptions } from "../options.ts";
 import type { Topic } from "../connecting/topics.ts";
 import { decodeBase64Field, decodeMessage, encodeFrame, type Frame, PING } from "./frames.ts";
 import { getJson } from "./http.ts";
+import { InitialPosition } from "./initial_position.ts";
 import { NagleGuard } from "./nagle.ts";
 import { serverPlatform } from "./platform.ts";
 import { Socket } from "./socket.ts";
@@ -53,6 +54,7 @@ export class WebSocketAdapter implements Adapter {
   readonly #options: ResolvedOptions;
   readonly #context: TransportContext;
   readonly #admin: Admin;
+  readonly #initialPosition: InitialPosition;
   /** Topics that seem to contain producer batches, which close a consumer without a queue. */
   readonly #topicsWithBatches: Set<string> = new Set();
   /** Limits the warning about unreadable statistics to one per topic. */
@@ -62,6 +64,7 @@ export class WebSocketAdapter implements Adapter {
     this.#options = options;
     this.#context = context;
     this.#admin = admin;
+    this.#initialPosition = new InitialPosition(admin, context.clock);
   }
 
   async probe(topic: Topic, signal: AbortSignal): Promise<void> {
@@ -97,6 +100,8 @@ export class WebSocketAdapter implements Adapter {
   }
 
   async openConsumer(setup: ConsumerSetup, dial: Dial): Promise<Consumer> {
+    await this.#initialPosition.prepare(setup, dial.signal);
+    dial.signal.throwIfAborted();
     const { topic, receiverQueueSize } = setup;
     const queuelessConsumer = receiverQueueSize === 0 && !this.#topicsWithBatches.has(topic.name)
       ? await this.#openWithoutQueue(setup, dial)

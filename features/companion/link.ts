@@ -49,7 +49,7 @@ import { Presence } from "./workers/presence.ts";
 import { RecentRuns } from "./workers/recent_runs.ts";
 import { Releaser } from "./timers/releaser.ts";
 import { Retries } from "./timers/retries.ts";
-import { asHandlerOf } from "./timers/running_versions.ts";
+import { asHandlerOf, endRunningSeries } from "./timers/running_versions.ts";
 import { OverlapGuard } from "./schedules/last_run.ts";
 import { ScheduleCalls } from "./ticks/shared_calls.ts";
 import { Scheduler } from "./schedules/scheduler.ts";
@@ -59,7 +59,7 @@ import { withCompanion } from "./subscription.ts";
 import { MAX_CHEAP_COUNT, TimerCounts } from "./timers/timer_counts.ts";
 import { TimerWriter } from "./timers/timer_writer.ts";
 import { UnservedQueues } from "./timers/unserved_queues.ts";
-import { spareIdOf, versionCounterChanges } from "./timers/versions.ts";
+import { counterRaise, spareIdOf } from "./timers/versions.ts";
 import { isTimerCursor, overdueMsOf, waitingTimers } from "./timers/waiting_timers.ts";
 
 /** The minimum time that `leave` allows for the timer releases that are still in progress. */
@@ -196,17 +196,15 @@ export class Link implements CompanionLink {
         [timerId, spareIdOf(timerId)].map((candidateId) => store.cancel(candidateId, callSignal)),
       );
       if (!isMainCancelled && !isSpareCancelled) return false;
-      // An earlier version of the message may be running, and may yet fail. Mark it as outdated, so
-      // that its retry is dropped. The cancel has succeeded even if the store refuses this write.
-      await store.change(
-        versionCounterChanges(timerId, version),
-        Math.floor(this.host.clock.now()),
-        callSignal,
-      )
-        .catch(() => {});
       // If only the retry was cancelled and a timer still has the message's id, then that timer is
       // claimed and on its way to the broker, so the cancel came too late.
-      return isMainCancelled || (await store.find([timerId], callSignal))[0] === undefined;
+      if (!isMainCancelled && (await store.find([timerId], callSignal))[0]) return false;
+      endRunningSeries(id);
+      // An earlier version of the message may be running, and may yet leave a retry or a next run.
+      // The raise outdates those. The cancel has succeeded even if the store refuses this write.
+      const nowMs = Math.floor(this.host.clock.now());
+      await store.change(counterRaise(timerId, version), nowMs, callSignal).catch(() => {});
+      return true;
     }, signal);
   }
 

@@ -16,12 +16,7 @@ import { encodeRecord, isTick, readRecord, readRecords, releaseKey } from "./tic
 import type { StoredTimer } from "./store/store.ts";
 import { asSent } from "./timers/sent_timers.ts";
 import { decodeTimer, encodeTimer, PARKED_AT_MS, type Timer } from "./timers/timer.ts";
-import {
-  findOutdatedRetries,
-  hasMessageId,
-  identityOf,
-  versionCounterChanges,
-} from "./timers/versions.ts";
+import { beginRelease, hasMessageId, identityOf } from "./timers/versions.ts";
 import { PAGE_BYTES, type WaitingTimer } from "./timers/waiting_timers.ts";
 
 /** A decoded timer, together with its record in the store. */
@@ -204,17 +199,9 @@ export async function sendTimers(
 ): Promise<Error[]> {
   const { calls, host: { clock, transport } } = link;
   const records = timers.map(({ record }) => record);
-  const decoded = new Map(records.map((record) => [record, decodeTimer(record.data)]));
+  const listed = records.map((stored) => ({ stored, timer: decodeTimer(stored.data) }));
   const nowMs = Math.floor(clock.now());
   const toSend = await calls.call("claim timers", async (store, signal) => {
-    // Like a worker, drop a retry whose message was cancelled or sent in a newer version.
-    const retries = [...decoded.values()].filter(({ retryOf }) => retryOf);
-    if (retries.length > 0) {
-      const outdated = await findOutdatedRetries(store, retries, nowMs, signal);
-      if (outdated.size > 0) {
-        await store.remove(records.filter((record) => outdated.has(decoded.get(record)!)), signal);
-      }
-    }
     await store.postpone(records, 0, signal);
     const claim = {
       queues: [records[0]!.queue],
@@ -225,24 +212,22 @@ export async function sendTimers(
     const claimed = await store.claim({ ...claim, untilMs: nowMs + LEASE_MS }, signal);
     // A worker may have claimed some of the timers first, and will send those itself.
     const claimedVersions = new Map(claimed.timers.map(({ id, version }) => [id, version]));
-    return records.filter(({ id, version }) => claimedVersions.get(id) === version);
+    const own = listed.filter(({ stored }) => claimedVersions.get(stored.id) === stored.version);
+    // Like a worker, drop the outdated timers of cancelable messages, or send all if that fails.
+    const { toSend, outdated } = await beginRelease(store, own, nowMs, signal)
+      .catch(() => ({ toSend: own, outdated: [] }));
+    if (outdated.length > 0) await store.remove(outdated.map(({ stored }) => stored), signal);
+    return toSend;
   });
   if (toSend.length === 0) return [];
-  const outcomes = await publish(
-    timers[0]!.target,
-    toSend.map((record) => decoded.get(record)!.message),
+  const outcomes = await publish(timers[0]!.target, toSend.map(({ timer }) => timer.message));
+  const { confirmed, failed } = Object.groupBy(
+    toSend.map(({ stored }) => stored),
+    (_, index) => outcomes[index]!.status,
   );
-  const { confirmed, failed } = Object.groupBy(toSend, (_, index) => outcomes[index]!.status);
   if (confirmed) {
-    // Record each cancelable message's version, so that retries of older versions are dropped.
-    const changes = confirmed.flatMap((record) => {
-      const { messageVersion, retryOf } = decoded.get(record)!;
-      return messageVersion && !retryOf ? versionCounterChanges(record.id, messageVersion) : [];
-    });
-    await calls.call("remove released timers", async (store, signal) => {
-      if (changes.length > 0) await store.change(changes, nowMs, signal).catch(() => {});
-      await store.remove(confirmed.map((record) => asSent(record, transport)), signal);
-    });
+    const sent = confirmed.map((record) => asSent(record, transport));
+    await calls.call("remove released timers", (store, signal) => store.remove(sent, signal));
     link.counts.forget();
   }
   if (failed) {

@@ -27,11 +27,11 @@ import { isTooLargeError } from "../../../transports/kit/rules.ts";
 import { publishDue } from "./publish_due.ts";
 import { asSent } from "./sent_timers.ts";
 import { releaseTimeChanges } from "../ticks/record.ts";
-import type { CounterChange, StoredTimer, TimerVersion } from "../store/store.ts";
+import type { StoredTimer, TimerVersion } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
 import { decodeTimer, MAX_POSTPONED_MS, PARKED_AT_MS, type Timer } from "./timer.ts";
 import { PendingRemovals } from "./unremoved.ts";
-import { findOutdatedRetries, retryReplacedWarning, versionCounterChanges } from "./versions.ts";
+import { beginRelease, type ClaimedTimer, retryReplacedWarning } from "./versions.ts";
 
 /** The longest wait between claims. It bounds how late another process's timer is noticed. */
 const MAX_POLL_MS = 250;
@@ -62,11 +62,6 @@ const BACKOFF_PER_CALL_MS = 5;
 
 /** The minimum time between two warnings of the same kind for one queue. */
 const WARNING_INTERVAL_MS = 60_000;
-
-interface ClaimedTimer {
-  readonly stored: StoredTimer;
-  readonly timer: Timer;
-}
 
 /** Polls the store, and releases the due timers of the queues that one client serves. */
 export class Releaser {
@@ -102,8 +97,6 @@ export class Releaser {
   readonly #warnedAtMs: Map<string, number> = new Map();
   /** Timers that are published or withdrawn, and that the store has not removed yet. */
   #pendingRemovals: TimerVersion[] = [];
-  /** Counter updates that outdate older retries (see `versions.ts`), sent with those removals. */
-  #pendingCounterChanges: CounterChange[] = [];
   #claimSize: number = MIN_CLAIM_SIZE;
   #pollLoop: Promise<void> | undefined;
   /** The end of the chain of claims, which run one at a time. It never rejects. */
@@ -304,7 +297,7 @@ export class Releaser {
     }
     // Restore the original order. A claim overwrites the due times in the store, so timers whose
     // lease has expired come back unordered.
-    const dueTimers = (await this.#dropOutdatedRetries(readableTimers)).sort((a, b) =>
+    const dueTimers = (await this.#dropOutdated(readableTimers)).sort((a, b) =>
       a.timer.dueAtMs - b.timer.dueAtMs
     );
     const messages = dueTimers.map(({ timer }) => timer.message);
@@ -316,7 +309,7 @@ export class Releaser {
     let error: Error | undefined;
     for (const [index, claimedTimer] of dueTimers.entries()) {
       const outcome = outcomes[index]!;
-      if (outcome.status === "confirmed") this.#onConfirmed(fullName, claimedTimer);
+      if (outcome.status === "confirmed") this.#onConfirmed(fullName, claimedTimer.stored);
       else if (isTooLargeError(outcome.error)) toPark.set(claimedTimer.stored, outcome.error);
       else {
         error = outcome.error;
@@ -351,34 +344,25 @@ export class Releaser {
     );
   }
 
-  /**
-   * Withdraws the delayed retries whose message has since been cancelled, or replaced by a newer
-   * version. Returns the other timers.
-   */
-  async #dropOutdatedRetries(dueTimers: ClaimedTimer[]): Promise<ClaimedTimer[]> {
-    const retries = dueTimers.filter(({ timer }) => timer.retryOf).map(({ timer }) => timer);
-    if (retries.length === 0) return dueTimers;
+  /** Withdraws the outdated timers of cancelable messages, and returns the timers to send. */
+  async #dropOutdated(claimed: ClaimedTimer[]): Promise<ClaimedTimer[]> {
+    if (!claimed.some(({ timer }) => timer.messageVersion)) return claimed;
     // If the check fails, release all of them, so that it cannot hold up the queue.
-    const outdated = await this.#calls.call(
+    const { toSend, outdated } = await this.#calls.call(
       "check retries",
-      (store, signal) => findOutdatedRetries(store, retries, this.#host.clock.now(), signal),
-    ).catch(() => new Set<Timer>());
-    for (const { stored, timer } of dueTimers) if (outdated.has(timer)) this.withdraw(stored);
-    for (const retry of outdated) this.#host.emit(retryReplacedWarning(retry));
-    return dueTimers.filter(({ timer }) => !outdated.has(timer));
+      (store, signal) => beginRelease(store, claimed, Math.floor(this.#host.clock.now()), signal),
+    ).catch(() => ({ toSend: claimed, outdated: [] }));
+    for (const { stored, timer } of outdated) {
+      this.withdraw(stored);
+      this.#host.emit(retryReplacedWarning(timer));
+    }
+    return toSend;
   }
 
-  #onConfirmed(
-    fullName: string,
-    { stored, timer: { messageVersion, retryOf } }: ClaimedTimer,
-  ): void {
+  #onConfirmed(fullName: string, stored: StoredTimer): void {
     this.released++;
     this.fed.add(fullName);
     this.withdraw(asSent(stored, this.#host.transport));
-    // Record the released version of a cancelable message, which outdates retries of older ones.
-    if (messageVersion && !retryOf) {
-      this.#pendingCounterChanges.push(...versionCounterChanges(stored.id, messageVersion));
-    }
   }
 
   /** Removes the pending timers. If the store fails, keeps them for later and returns false. */
@@ -386,12 +370,11 @@ export class Releaser {
     const timers = this.#pendingRemovals;
     if (timers.length === 0) return true;
     this.#pendingRemovals = [];
-    const counterChanges = this.#pendingCounterChanges.splice(0);
     const startedAtMs = this.#host.clock.elapsed();
     try {
       const nowMs = Math.floor(this.#host.clock.now());
       // `releaseTimeChanges` records when each recurring schedule last had a timer released.
-      const changes = [...releaseTimeChanges(timers, nowMs), ...counterChanges];
+      const changes = releaseTimeChanges(timers, nowMs);
       await this.#calls.call("remove released timers", async (store, signal) => {
         // A failed counter update must not prevent the removal, or messages would be duplicated.
         if (changes.length > 0) await store.change(changes, nowMs, signal).catch(() => {});
@@ -403,7 +386,6 @@ export class Releaser {
       return true;
     } catch {
       this.#claimSize = MIN_CLAIM_SIZE;
-      this.#pendingCounterChanges = [...counterChanges, ...this.#pendingCounterChanges];
       this.#pendingRemovals = [...timers, ...this.#pendingRemovals];
       return false;
     }

@@ -13,8 +13,8 @@ import { callAsPromise } from "../../../internal/util/timeouts.ts";
 
 /** The part of `AsyncLocalStorage` used here. It maps each running `meta.id` to its version. */
 interface VersionStorage {
-  run<T>(versions: ReadonlyMap<unknown, string>, work: () => T): T;
-  getStore(): ReadonlyMap<unknown, string> | undefined;
+  run<T>(versions: Map<unknown, string>, work: () => T): T;
+  getStore(): Map<unknown, string> | undefined;
   disable(): void;
 }
 
@@ -54,6 +54,14 @@ export function asHandlerOf<T>(metas: readonly unknown[], work: () => Promise<T>
 /** Returns a cancelable message's version if called from its handler, and otherwise undefined. */
 export function runningVersionOf(messageId: string): string | undefined {
   return versionStorage?.getStore()?.get(messageId);
+}
+
+/**
+ * Makes a handler's later publishes of its own id start a new series. Call it when the handler has
+ * cancelled that id, because a next run would be outdated by the cancel.
+ */
+export function endRunningSeries(messageId: string): void {
+  versionStorage?.getStore()?.delete(messageId);
 }
 
 function createStorage(): VersionStorage | undefined {

@@ -22,8 +22,9 @@ import type { StoredTimer } from "../store/store.ts";
 import { afterOtherCall, isUncertain, type StoreCalls } from "../store/store_calls.ts";
 import { DUE_MEMBER, encodeTimer, PARKED_AT_MS, type Timer } from "./timer.ts";
 import {
+  putCorrections,
   putFromHandlers,
-  putNew,
+  putOrdinary,
   underEachId,
   type VersionCall,
   type VersionWrite,
@@ -37,7 +38,7 @@ const CONFIRMED: PublishOutcome = { status: "confirmed" };
 
 /** A queued write. `put` is the function that will store it. */
 interface Write extends VersionWrite {
-  readonly put: typeof putNew;
+  readonly put: typeof putOrdinary;
   readonly signal: AbortSignal | undefined;
   readonly refusal: WriteOptions["refusal"];
 }
@@ -195,6 +196,7 @@ export class TimerWriter {
     const { id, version, data } = timer;
     // `timerOf` makes `id` differ from `version` only for a cancelable message.
     const isCancelableRetry = isCopy === true && id !== version;
+    const putNew = id === version ? putOrdinary : putCorrections;
     const put = isCancelableRetry || parentVersion ? putFromHandlers : putNew;
     const caller = id === version ? options.caller : undefined;
     const write = { timer, parent: parentVersion, put, signal, refusal };
@@ -252,8 +254,7 @@ export class TimerWriter {
     const callOptions: Omit<VersionCall, "store" | "signal"> = {
       nowMs,
       evenIfFull,
-      answersInOrder: this.#calls.answersInOrder,
-      onRetryDropped: (retry) => this.#host.emit(retryReplacedWarning(retry)),
+      onDropped: (timer) => this.#host.emit(retryReplacedWarning(timer)),
       onStored: (write) => ownOutcomes.set(write, CONFIRMED),
       onRefused: (write, waitingUrn) =>
         ownOutcomes.set(write, failedOutcome(idInUseError(waitingUrn))),

@@ -1,7 +1,6 @@
 /**
- * Writes cancelable messages and their retries to the companion's store for `TimerWriter`. Each
- * publish has a _version_, and the versions that a handler republishes form a _series_. A per-id
- * _version counter_ marks retries of older versions as _outdated_. See `versions.ts`.
+ * Writes the timers of cancelable messages. `versions.ts` defines _version_, _series_,
+ * _correction_, _next run_ and _outdated_.
  *
  * A cancelable message waits as a _timer_ whose id is derived from `meta.id`, so that a new version
  * replaces it and a cancel removes it. Its retry should use that id too. But the id may be taken,
@@ -10,13 +9,12 @@
  *
  * 1. The _main_ id, which is the message's.
  * 2. The _spare_ id, which is derived from the main id, so that a publish or cancel can find it.
- * 3. Its _own_ id, which is unique. It cannot be looked up, so only the counter can outdate it.
+ * 3. Its _own_ id, which is unique. It cannot be looked up, so the retry stays until it is due.
  *
- * A publisher's write (`putNew`) must not overwrite a message with another URN, and a handler's
- * write (`putFromHandlers`) must not overwrite a newer version. Either may arrive concurrently. So
- * both read the _holders_ (the timers now stored under the first two ids), decide what to write,
- * and apply that with compare-and-swap. If a holder has changed in the meantime, they start over.
- * Where that would be slow, a publisher instead lets the store compare the URN (`replacingAlike`).
+ * The timers under the first two ids are the _holders_. A correction must not overwrite a holder
+ * with another URN, which the store's `replace` checks. A handler's write must not overwrite a newer
+ * series, so it reads the holders, decides what to write, and applies that with compare-and-swap.
+ * If a holder has changed in the meantime, it starts over.
  *
  * @module
  */
@@ -26,25 +24,27 @@ import { orUndefined } from "../../../core/thrown.ts";
 import { isLine } from "../store/names.ts";
 import {
   type CompanionStore,
-  hasBodyStart,
+  KEPT_MS,
+  type ReplacementResult,
   type StoredTimer,
   type TimerSwap,
 } from "../store/store.ts";
-import { CALL_TIMEOUT_MS } from "../store/store_calls.ts";
 import { decodeTimer, type Timer } from "./timer.ts";
 import {
-  findOutdatedRetries,
-  firstVersionOf,
+  counterRaise,
+  counterRead,
+  isCorrection,
+  isInSeriesOf,
+  isOutdated,
   rankOf,
   spareIdOf,
-  versionCounterChanges,
 } from "./versions.ts";
 
 /** Maximum number of ids that the store's `find` accepts. */
 const MAX_IDS_PER_FIND = 500;
 
-/** After losing to this many publishes, a publish gives way to the last, whichever is newer. */
-const MAX_LOST_RACES = 3;
+/** A timer that is due within this time can count on the version counter to be there still. */
+const COUNTER_LASTS_MS = KEPT_MS / 2;
 
 export interface VersionWrite {
   readonly timer: StoredTimer;
@@ -59,10 +59,8 @@ export interface VersionCall {
   readonly signal: AbortSignal;
   /** True if a store that is low on memory should still accept the write. */
   readonly evenIfFull?: boolean;
-  /** True if a read that is sent before a write never sees that write. */
-  readonly answersInOrder: boolean;
-  /** Called for each retry that is dropped. */
-  onRetryDropped(retry: Timer): void;
+  /** Called for each retry or next run that is dropped. */
+  onDropped(timer: Timer): void;
   /** Called for a write that has taken effect, even if the rest of the call then fails. */
   onStored(write: VersionWrite): void;
   /** Called for a write that is not stored, because a message of `waitingUrn` has its id. */
@@ -74,37 +72,27 @@ type Holder = Omit<StoredTimer, "dueAtMs"> & { readonly held: Timer | undefined 
 
 type Holders = readonly [main: Holder | undefined, spare: Holder | undefined];
 
-/** The message versions that a write's earlier tries read under its id. Undefined means none. */
-type SeenVersions = Set<string | undefined>;
-
 /** What to do for one write, given its holders. */
 interface WritePlan {
   /** The timers to write, and the holder to expect. If absent, nothing is written. */
   readonly swap?: TimerSwap;
-  /** The retry that this plan drops, which may be the one that was to be written. */
+  /** The retry or next run that this plan drops, which may be the one that was to be written. */
   readonly replaces?: Timer | undefined;
 }
 
-/** The result of one try to store new timers. A timer that it does not list is tried again. */
-interface Round {
-  /** The holders before the write. Empty if they could not be read. */
-  readonly holdersById: ReadonlyMap<string, Holders>;
-  readonly stored: readonly StoredTimer[];
-  /** Timers that lost to a concurrent publish, and so count as stored and then replaced. */
-  readonly superseded: readonly StoredTimer[];
-  /** For each refused timer, the other URN that is waiting under its id. */
-  readonly waitingUrnsById: ReadonlyMap<string, string>;
+/** Stores timers that are not cancelable. */
+export function putOrdinary(writes: readonly VersionWrite[], call: VersionCall): Promise<void> {
+  return call.store.put(writes.map(({ timer }) => timer), call.signal, call.evenIfFull);
 }
 
 /**
- * Stores new timers. A cancelable message replaces its waiting version and its retries, but is
- * refused if they have another URN.
+ * Stores corrections. Each replaces its id's waiting version and retries, but is refused if they
+ * have another URN.
  */
-export async function putNew(writes: readonly VersionWrite[], call: VersionCall): Promise<void> {
-  const { store, signal, evenIfFull } = call;
-  if (!writes.some(({ timer }) => isCancelable(timer))) {
-    return await store.put(writes.map(({ timer }) => timer), signal, evenIfFull);
-  }
+export async function putCorrections(
+  writes: readonly VersionWrite[],
+  call: VersionCall,
+): Promise<void> {
   // A write with another URN than the first for its id must be compared with what that one leaves.
   const writesById = Map.groupBy(writes, ({ timer }) => timer.id);
   const laterWrites = new Set(
@@ -113,12 +101,7 @@ export async function putNew(writes: readonly VersionWrite[], call: VersionCall)
     ),
   );
   await putWithOneUrnPerId(writes.filter((write) => !laterWrites.has(write)), call);
-  if (laterWrites.size > 0) await putNew([...laterWrites], call);
-}
-
-/** Only a cancelable message has an id that is not its `version`. */
-function isCancelable({ id, version }: StoredTimer): boolean {
-  return id !== version;
+  if (laterWrites.size > 0) await putCorrections([...laterWrites], call);
 }
 
 function urnOf({ data }: Pick<StoredTimer, "data">): string | undefined {
@@ -129,166 +112,79 @@ async function putWithOneUrnPerId(
   writes: readonly VersionWrite[],
   call: VersionCall,
 ): Promise<void> {
+  const { store, signal, evenIfFull } = call;
   const writesById = Map.groupBy(writes, ({ timer }) => timer.id);
-  // The last write to an id wins.
-  let unsent = [...writesById.values()].map((sameId) => sameId.at(-1)!.timer);
-  const seenById = new Map(unsent.map(({ id }): [string, SeenVersions] => [id, new Set()]));
-  // The ids under which any try has read a timer from a handler. A release may free them again.
-  const seriesIds = new Set<string>();
-  for (let tries = 0; unsent.length > 0; tries++) {
-    call.signal.throwIfAborted();
-    const { holdersById, stored, superseded, waitingUrnsById } = tries === 0 && call.answersInOrder
-      ? await swapWhileReading(unsent, call)
-      : await swapAfterReading(unsent, tries, seenById, call);
-    for (const [id, [main]] of holdersById) seenById.get(id)!.add(main?.held?.messageVersion);
-    for (const [id, holders] of holdersById) if (holders.some(isFromHandler)) seriesIds.add(id);
-    const doneIds = new Set([...stored, ...superseded].map(({ id }) => id));
-    for (const id of doneIds) for (const write of writesById.get(id)!) call.onStored(write);
-    for (const [id, urn] of waitingUrnsById) {
-      for (const write of writesById.get(id)!) call.onRefused(write, urn);
-    }
-    await dropReplacedRetries(stored.filter(isCancelable), holdersById, seriesIds, tries > 0, call);
-    unsent = unsent.filter(({ id }) => !doneIds.has(id) && !waitingUrnsById.has(id));
-  }
-}
-
-/**
- * Takes one round trip, because the store itself checks that the holders have the timer's URN. It
- * compares only bytes, so a timer that it does not store is left for the next round to judge.
- */
-async function swapWhileReading(timers: readonly StoredTimer[], call: VersionCall): Promise<Round> {
-  const holdersRead = readHoldersById(timers, call).catch(() => new Map<string, Holders>());
-  const swaps = timers.map((timer) => replacingAlike(timer, []));
-  const stored = await applySwaps(swaps, call);
-  return { holdersById: await holdersRead, stored, superseded: [], waitingUrnsById: new Map() };
-}
-
-/** Reads the holders, and replaces those that have the timer's URN, unless they change meanwhile. */
-async function swapAfterReading(
-  timers: readonly StoredTimer[],
-  earlierTries: number,
-  seenById: ReadonlyMap<string, SeenVersions>,
-  call: VersionCall,
-): Promise<Round> {
-  const holdersById = await readHoldersById(timers, call).catch((error) =>
-    earlierTries === 0 ? undefined : Promise.reject(error)
-  );
-  const waitingUrnsById = new Map<string, string>();
-  if (holdersById === undefined) {
-    // A publisher may have no read access, and then cannot check the URN.
-    await call.store.put(timers, call.signal, call.evenIfFull);
-    return { holdersById: new Map(), stored: timers, superseded: [], waitingUrnsById };
-  }
-  const superseded: StoredTimer[] = [];
-  const swaps: TimerSwap[] = [];
-  for (const timer of timers) {
-    const holders: readonly (Holder | undefined)[] = holdersById.get(timer.id) ?? [];
-    const otherUrn = holders.map((holder) => holder && urnOf(holder))
-      .find((urn) => urn !== undefined && urn !== urnOf(timer));
-    // A publish never gives way to a handler, which may republish faster than a distant publisher
-    // can read and swap. The id is free while that handler runs. Comparing bodies ends the race,
-    // but holds a SQL row's lock for longer, so it is not used against other publishers.
-    const [main] = holders;
-    const mayRaceHandler = earlierTries > 0 && (main === undefined || isFromHandler(main));
-    if (otherUrn !== undefined) waitingUrnsById.set(timer.id, otherUrn);
-    else if (mayRaceHandler) swaps.push(replacingAlike(timer, holders));
-    else if (givesWay(timer, main, seenById.get(timer.id)!)) superseded.push(timer);
-    else swaps.push({ expected: main ?? null, timers: [timer] });
-  }
-  return { holdersById, stored: await applySwaps(swaps, call), superseded, waitingUrnsById };
-}
-
-/**
- * Returns a swap that replaces any version with the timer's URN, so that it cannot lose a race
- * against one. If a known holder has a body with another layout, the swap expects its version.
- */
-function replacingAlike(timer: StoredTimer, holders: readonly (Holder | undefined)[]): TimerSwap {
-  const swap = { expected: holders[0] ?? null, timers: [timer] };
-  if (!isCancelable(timer)) return swap;
-  const bodyStart = `{"job":${JSON.stringify(urnOf(timer))},`;
-  if (holders.some((holder) => holder && !hasBodyStart(holder.data, bodyStart))) return swap;
-  return { ...swap, "~replacesAlike": { bodyStart, otherId: spareIdOf(timer.id) } };
-}
-
-/** Applies swaps of one timer each, and returns the timers that are now stored. */
-async function applySwaps(
-  swaps: readonly TimerSwap[],
-  { store, signal, evenIfFull }: VersionCall,
-): Promise<StoredTimer[]> {
-  const wasApplied = swaps.length > 0 ? await store.swap(swaps, signal, evenIfFull) : [];
-  // An ordinary timer's id is unique, so only a resent copy of the same write can have taken it.
-  return swaps.map(({ timers }) => timers[0]!)
-    .filter((timer, index) => wasApplied[index] || !isCancelable(timer));
-}
-
-/**
- * Returns true if a write that has lost a race should leave another publisher's `holder` in place.
- * The two publishes overlap, so either may count as the later one. Normally the higher rank wins.
- * But a distant publisher whose clock is ahead would then retry until its call times out.
- *
- * A failed swap alone does not prove a race, so a version that was read before is always replaced.
- */
-function givesWay(
-  { data }: StoredTimer,
-  holder: Holder | undefined,
-  seen: SeenVersions,
-): boolean {
-  const waitingVersion = holder?.held?.messageVersion;
-  if (waitingVersion === undefined || seen.size === 0 || seen.has(waitingVersion)) return false;
-  return seen.size >= MAX_LOST_RACES ||
-    rankOf(waitingVersion) >= rankOf(decodeTimer(data).messageVersion!);
-}
-
-/** Reads the holders of the cancelable timers among `timers`. */
-async function readHoldersById(
-  timers: readonly StoredTimer[],
-  call: VersionCall,
-): Promise<Map<string, Holders>> {
-  const cancelableTimers = timers.filter(isCancelable);
-  const holders = await readHolders(cancelableTimers, call);
-  return new Map(cancelableTimers.map(({ id }, index) => [id, holders[index]!]));
-}
-
-/** Removes and reports the retries that new versions have replaced. */
-async function dropReplacedRetries(
-  cancelableTimers: readonly StoredTimer[],
-  holdersById: ReadonlyMap<string, Holders>,
-  seriesIds: ReadonlySet<string>,
-  hasLostRace: boolean,
-  call: VersionCall,
-): Promise<void> {
-  const { store, nowMs, signal } = call;
-  const replacedRetries: Holder[] = [];
-  const counterChanges = cancelableTimers.flatMap(({ id, data, dueAtMs }) => {
-    const version = decodeTimer(data).messageVersion!;
-    const holders: readonly (Holder | undefined)[] = holdersById.get(id) ?? [];
-    // A write that is repeated after a lost connection can find its own version. What it replaced
-    // is then unknown, so assume that there are retries.
-    const oldHolders = holders.filter((holder) =>
-      firstVersionOf(holder?.held?.messageVersion ?? "") !== version
-    );
-    replacedRetries.push(...oldHolders.filter(isRetry));
-    // After a lost race, the write may also have replaced a timer under an id that it read as free.
-    // If the new version is due soon, leave the counter to its release. A change sent from here
-    // could arrive after that, and undo the counter of a newer version or a cancel.
-    const mayHaveRetries = oldHolders.length < holders.length || seriesIds.has(id) ||
-      (hasLostRace && holders[0] === undefined && dueAtMs > nowMs + CALL_TIMEOUT_MS);
-    return mayHaveRetries ? versionCounterChanges(id, version) : [];
+  const entries = [...writesById.values()].map((sameId) => {
+    // The last write to an id wins.
+    const { timer } = sameId.at(-1)!;
+    const bodyStart = `{"job":${JSON.stringify(urnOf(timer))},`;
+    return { timer, otherId: spareIdOf(timer.id), bodyStart };
   });
-  if (counterChanges.length === 0) return;
-  // The new timers are stored by now, so a failure of these calls must not fail the publish.
+  const results = await store.replace(entries, signal, evenIfFull);
+  const replaced: Replaced[] = [];
+  const toOverwrite: Replaced[] = [];
+  const confirm = (entry: Replaced): void => {
+    replaced.push(entry);
+    for (const write of writesById.get(entry.timer.id)!) call.onStored(write);
+  };
+  for (const [index, { timer }] of entries.entries()) {
+    const { isStored, holders } = results[index]!;
+    const otherUrn = isStored ? undefined : holders.map((holder) => holder && urnOf(holder))
+      .find((urn) => urn !== undefined && urn !== urnOf(timer));
+    if (isStored) confirm({ timer, holders });
+    // The store compares only bytes, so it also keeps a holder that is unreadable, or whose body
+    // has the same URN in another layout.
+    else if (otherUrn === undefined) toOverwrite.push({ timer, holders });
+    else for (const write of writesById.get(timer.id)!) call.onRefused(write, otherUrn);
+  }
+  try {
+    if (toOverwrite.length > 0) await putOrdinary(toOverwrite, call);
+    toOverwrite.forEach(confirm);
+  } finally {
+    await endReplacedSeries(replaced, call);
+  }
+}
+
+/** A correction, and the holders that it replaces. */
+interface Replaced extends Pick<ReplacementResult, "holders"> {
+  readonly timer: StoredTimer;
+}
+
+/**
+ * Removes and reports the retries that corrections have replaced. It also raises the counters,
+ * because more retries may wait under their own ids, and a worker of 0.18.0 or earlier judges those
+ * by the counter alone. It never rejects, because the corrections are stored.
+ */
+async function endReplacedSeries(
+  replaced: readonly Replaced[],
+  { store, nowMs, signal, onDropped }: VersionCall,
+): Promise<void> {
+  const retries: Holder[] = [];
+  const changes = replaced.flatMap(({ timer, holders: found }) => {
+    const holders = found.flatMap((holder) => toHolder(holder) ?? []);
+    if (holders.length === 0) return [];
+    const version = decodeTimer(timer.data).messageVersion!;
+    // A write that is resent after a lost connection can find its own series, whose retry must
+    // stay. What the first write replaced is then unknown, so assume that there are retries.
+    const oldHolders = holders.filter(({ held }) => !isInSeriesOf(held, version));
+    retries.push(...oldHolders.filter(isRetry));
+    const mayHaveRetries = oldHolders.length < holders.length ||
+      oldHolders.some(({ held }) => held?.messageVersion && !isCorrection(held));
+    return mayHaveRetries ? counterRaise(timer.id, version) : [];
+  });
+  if (changes.length === 0) return;
   await Promise.allSettled([
-    store.change(counterChanges, nowMs, signal),
-    replacedRetries.length > 0 && store.remove(replacedRetries, signal),
+    store.change(changes, nowMs, signal),
+    retries.length > 0 && store.remove(retries, signal),
   ]);
   // An entry in a fair queue's backlog (its _line_) is stored as a retry even if it has never run.
   // Report such an entry as dropped only if it has had an attempt.
-  for (const { held, queue } of replacedRetries) {
-    if (!isLine(queue) || projectionOf(held!.message.body)?.attempts) call.onRetryDropped(held!);
+  for (const { held, queue } of retries) {
+    if (!isLine(queue) || projectionOf(held!.message.body)?.attempts) onDropped(held!);
   }
 }
 
-/** Stores what the handlers of cancelable messages produce: retries, and their next versions. */
+/** Stores what the handlers of cancelable messages leave: retries and next runs. */
 export async function putFromHandlers(
   writes: readonly VersionWrite[],
   call: VersionCall,
@@ -300,16 +196,22 @@ export async function putFromHandlers(
     // Two writes to one id would expect the same holder, so each round takes only the first.
     const writesById = Map.groupBy(unsent.keys(), ({ timer }) => timer.id);
     const roundWrites = [...writesById.values()].map(([first]) => first!);
-    // A newer version may be released meanwhile, which sets the counter and then removes its timer.
-    // Read the timers before the counters, so that at least one of the reads sees that version.
     const holders = await readHolders(roundWrites.map(({ timer }) => timer), call);
-    const retries = roundWrites.flatMap((write) => write.parent ? [] : unsent.get(write)!);
-    const outdated = await findOutdatedRetries(store, retries, nowMs, signal);
-    const plans = roundWrites.map((write, i) =>
-      write.parent
-        ? planSuccessor(write.timer, write.parent, holders[i]!, nowMs)
-        : planRetry(write.timer, unsent.get(write)!, holders[i]!, outdated.has(unsent.get(write)!))
-    );
+    const ids = roundWrites.filter((write, i) => needsCounter(write, holders[i]!, nowMs))
+      .map(({ timer }) => timer.id);
+    const counters = ids.length > 0 ? await store.change(ids.map(counterRead), nowMs, signal) : [];
+    const countersById = new Map(ids.map((id, index) => [id, counters[index]!]));
+    const plans = roundWrites.map((write, i): WritePlan => {
+      const { timer, parent } = write;
+      const decoded = unsent.get(write)!;
+      const counter = countersById.get(timer.id) ?? 0;
+      if (isOutdated(decoded.messageVersion!, holders[i]![0]?.held, counter)) {
+        return { replaces: decoded };
+      }
+      return parent
+        ? planNextRun(timer, parent, holders[i]!, nowMs)
+        : planRetry(timer, decoded, holders[i]!);
+    });
     const swaps = plans.flatMap(({ swap }) => swap ?? []);
     // The store returns one result for each swap, so only a plan with a swap consumes a result.
     const results = (swaps.length > 0 ? await store.swap(swaps, signal, evenIfFull) : []).values();
@@ -317,9 +219,18 @@ export async function putFromHandlers(
       // Another writer has changed the holder since the read, so try again in the next round.
       if (swap && !results.next().value) continue;
       unsent.delete(roundWrites[index]!);
-      if (replaces) call.onRetryDropped(replaces);
+      if (replaces) call.onDropped(replaces);
     }
   }
+}
+
+/**
+ * Returns false for a next run that can be judged when it is due, which saves a recurring message a
+ * call per run. Storing it then displaces no other series, and the counter will not have expired.
+ */
+function needsCounter({ timer, parent }: VersionWrite, [main]: Holders, nowMs: number): boolean {
+  return !parent || timer.dueAtMs > nowMs + COUNTER_LASTS_MS ||
+    (main !== undefined && !isInSeriesOf(main.held, parent));
 }
 
 /** Returns a retry under each id that it may have in the store: main, spare and own. */
@@ -328,54 +239,41 @@ export function underEachId(retry: StoredTimer): StoredTimer[] {
 }
 
 /**
- * Plans the write of the next version that a handler has published. It takes the main id, unless a
- * publisher's newer version is waiting there. A retry that holds the main id moves to its own id if
- * it belongs to the same series, and is dropped otherwise.
+ * Plans the write of a next run that is not outdated. It takes the main id. Whatever another series
+ * has left there is dropped, whereas a retry of the same series moves to its own id.
  */
-function planSuccessor(
+function planNextRun(
   timer: StoredTimer,
   parentVersion: string,
   [mainHolder]: Holders,
   nowMs: number,
 ): WritePlan {
   const swap = { expected: mainHolder ?? null, timers: [timer] };
-  const waitingVersion = mainHolder?.held?.messageVersion;
-  const isSuperseded = waitingVersion !== undefined && !isFromHandler(mainHolder) &&
-    waitingVersion !== firstVersionOf(parentVersion);
-  if (isSuperseded) return {};
+  const waiting = mainHolder?.held;
+  if (waiting?.messageVersion && !isInSeriesOf(waiting, parentVersion)) {
+    return { swap, replaces: waiting };
+  }
   if (!isRetry(mainHolder)) return { swap };
   const { held: retry, ...stored } = mainHolder;
   const { messageVersion, dueAtMs } = retry!;
   // A quick handler can run before the timer that delivered its message is removed. That retry has
   // already run, so overwrite it without a warning.
   if (messageVersion === parentVersion && dueAtMs <= nowMs) return { swap };
-  if (firstVersionOf(messageVersion!) !== firstVersionOf(parentVersion)) {
-    return { swap, replaces: retry };
-  }
   return { swap: { ...swap, timers: [timer, withOwnId({ ...stored, dueAtMs })] } };
 }
 
 /**
- * Plans the write of a retry. If its message has since been cancelled or superseded, the retry is
- * dropped. Otherwise it takes the first id that is free, or that holds a retry for the same
- * consumers with the same or an older version.
+ * Plans the write of a retry that is not outdated. It takes the first id that is free, or that
+ * holds a retry for the same consumers with the same or an older version.
  */
-function planRetry(
-  timer: StoredTimer,
-  retry: Timer,
-  holders: Holders,
-  isOutdated: boolean,
-): WritePlan {
+function planRetry(timer: StoredTimer, retry: Timer, holders: Holders): WritePlan {
   const version = retry.messageVersion!;
   const [mainHolder] = holders;
-  if (mainHolder !== undefined && mainHolder.held?.retryOf === undefined) {
-    const waitingVersion = mainHolder.held?.messageVersion ?? "";
-    // A quick handler can fail before the timer that delivered its message is removed. The retry
-    // then replaces that timer.
-    if (waitingVersion === version) return { swap: { expected: mainHolder, timers: [timer] } };
-    isOutdated ||= firstVersionOf(waitingVersion) !== firstVersionOf(version);
+  // A quick handler can fail before the timer that delivered its message is removed. The retry then
+  // replaces that timer.
+  if (mainHolder?.held?.messageVersion === version && !mainHolder.held.retryOf) {
+    return { swap: { expected: mainHolder, timers: [timer] } };
   }
-  if (isOutdated) return { replaces: retry };
   const candidates = underEachId(timer);
   for (const [index, holder] of holders.entries()) {
     const swap = { expected: holder ?? null, timers: [candidates[index]!] };
@@ -401,23 +299,16 @@ async function readHolders(
     (_, page) =>
       store.find(ids.slice(page * MAX_IDS_PER_FIND, (page + 1) * MAX_IDS_PER_FIND), signal),
   );
-  const holders = (await Promise.all(reads)).flat().map((stored) =>
-    stored && { ...stored, held: orUndefined(() => decodeTimer(stored.data)) }
-  );
+  const holders = (await Promise.all(reads)).flat().map(toHolder);
   return timers.map((_, index) => [holders[2 * index], holders[2 * index + 1]]);
+}
+
+function toHolder(stored: Omit<StoredTimer, "dueAtMs"> | undefined): Holder | undefined {
+  return stored && { ...stored, held: orUndefined(() => decodeTimer(stored.data)) };
 }
 
 function isRetry(holder: Holder | undefined): holder is Holder {
   return holder?.held?.retryOf !== undefined;
-}
-
-/**
- * Returns true for a retry, or for a version that a handler has published. In either case, more
- * retries may be waiting under their own ids.
- */
-function isFromHandler(holder: Holder | undefined): boolean {
-  const version = holder?.held?.messageVersion ?? "";
-  return isRetry(holder) || firstVersionOf(version) !== version;
 }
 
 function withOwnId(timer: StoredTimer): StoredTimer {

@@ -1,16 +1,22 @@
 /**
- * Prevents the retry of a cancelable message from running after the message has been cancelled or
- * replaced. Each publish has a _version_, `<rank>-<unique text>`, whose _rank_ grows with time.
+ * Decides which timers of a cancelable message may still run. Each publish has a _version_,
+ * `<rank>-<unique text>`, whose _rank_ grows with time.
  *
- * A retry normally waits as a _timer_ in the companion under its message's id, so that a cancel or
- * a newer publish (a _correction_) removes it. But either may happen while the handler is still
- * running, before the retry exists. So a _version counter_ in the store holds the rank of each id's
- * last release to the broker or last cancel. A retry with a lower rank is _outdated_, and dropped.
+ * A version that a handler publishes under its own id is a _next run_. It keeps the running
+ * version's rank, and so belongs to the same _series_. A version that other code publishes is a
+ * _correction_, and starts a new series.
  *
- * When a handler republishes its own message, that is the next run in a _series_, not a correction.
- * The new version keeps the rank, so the retry survives under another id. See `version_writes.ts`.
+ * A correction or a cancel removes the waiting timer. But a handler of the old series may still be
+ * running, and leave a retry or a next run afterwards. So there is one rule: a retry or a next run
+ * is _outdated_, and is dropped, if another series' correction waits under its id, or if the id's
+ * _version counter_ in the store is above its rank. The rule is applied when the timer is due
+ * (`beginRelease`), and also when it is stored (`version_writes.ts`).
  *
- * A cancel, or a version that other code publishes, removes both that retry and the next run.
+ * A release raises the counter to a correction's rank before the correction is sent, and so before
+ * its timer is removed. A reader that reads the timer first and the counter second therefore sees
+ * at least one of them. A cancel raises the counter too. Only `beginRelease` ever lowers it.
+ *
+ * `versions_model_test.ts` checks this protocol under random delays.
  *
  * @module
  */
@@ -28,7 +34,7 @@ import { messageId } from "../../../runtime/api/publish_options.ts";
 import { hashOf } from "../store/hash.ts";
 import { isTick } from "../ticks/record.ts";
 import type { CompanionStore, CounterChange, StoredTimer } from "../store/store.ts";
-import type { Timer } from "./timer.ts";
+import { decodeTimer, type Timer } from "./timer.ts";
 
 const SPARE_ID_PREFIX = "retry ";
 
@@ -80,29 +86,131 @@ export function identityOf(body: Uint8Array): { id: string; version: string } | 
   });
 }
 
-/** Returns changes that set an id's version counter (remove, then add), outdating lower ranks. */
-export function versionCounterChanges(id: string, version: string): CounterChange[] {
+/**
+ * Returns the changes that raise an id's counter to a version's rank. A counter stops at 0, so
+ * subtracting the rank and then adding it leaves the greater of the two.
+ */
+export function counterRaise(id: string, version: string): CounterChange[] {
   const key = counterKeyOf(id);
-  return [{ key, by: null }, { key, by: rankOf(version) }];
+  return [{ key, by: -rankOf(version) }, { key, by: rankOf(version) }];
 }
 
-/** Returns the retries whose message has been cancelled, or released in a newer version. */
-export async function findOutdatedRetries(
+/** Returns a change that only reads an id's counter. */
+export function counterRead(id: string): CounterChange {
+  return { key: counterKeyOf(id), by: 0 };
+}
+
+/** Returns true for a version that other code has published, and false for a retry or next run. */
+export function isCorrection(timer: Timer | undefined): boolean {
+  const version = timer?.messageVersion;
+  return version !== undefined && !timer!.retryOf && firstVersionOf(version) === version;
+}
+
+/** Returns true if a timer belongs to the same series as `version`. */
+export function isInSeriesOf(timer: Timer | undefined, version: string): boolean {
+  return firstVersionOf(timer?.messageVersion ?? "") === firstVersionOf(version);
+}
+
+/**
+ * Judges a retry or a next run.
+ *
+ * @param waiting The timer under the message's id. Read it before `counter`.
+ */
+export function isOutdated(version: string, waiting: Timer | undefined, counter: number): boolean {
+  return counter > rankOf(version) || (isCorrection(waiting) && !isInSeriesOf(waiting, version));
+}
+
+/** A timer that this process has claimed, and its decoded data. */
+export interface ClaimedTimer {
+  readonly stored: StoredTimer;
+  readonly timer: Timer;
+}
+
+/** What to do with claimed timers. A timer in neither list is left until its lease expires. */
+export interface ReleasePlan {
+  readonly toSend: ClaimedTimer[];
+  /** Retries and next runs that must be removed instead. */
+  readonly outdated: ClaimedTimer[];
+}
+
+/**
+ * Raises the counters of the claimed corrections, and judges the retries and next runs. Call it
+ * after the claim and before the send. It makes no store call unless a timer is cancelable.
+ */
+export async function beginRelease(
   store: CompanionStore,
-  retries: readonly Timer[],
+  claimed: readonly ClaimedTimer[],
   nowMs: number,
   signal: AbortSignal,
-): Promise<Set<Timer>> {
-  if (retries.length === 0) return new Set();
-  const counterReads = retries.map(({ retryOf }) => ({ key: counterKeyOf(retryOf!), by: 0 }));
-  const latestRanks = await store.change(counterReads, Math.floor(nowMs), signal);
-  return new Set(
-    retries.filter(({ messageVersion }, index) => latestRanks[index]! > rankOf(messageVersion!)),
+): Promise<ReleasePlan> {
+  const corrections = claimed.filter(({ timer }) => isCorrection(timer));
+  const judged = claimed.filter(({ timer }) => timer.messageVersion && !isCorrection(timer));
+  if (corrections.length + judged.length === 0) return { toSend: [...claimed], outdated: [] };
+  // If a timer was claimed under its message's id, then no correction was waiting there.
+  const displaced = judged.filter((entry) => entry.stored.id !== mainIdOf(entry));
+  // The corrections still need their raise if this read fails.
+  const holders = displaced.length === 0
+    ? []
+    : await store.find(displaced.map(mainIdOf), signal).catch(() => []);
+  const waiting = new Map(
+    displaced.map((entry, index) => [entry, orUndefined(() => decodeTimer(holders[index]!.data))]),
   );
+  const changes = [
+    ...corrections.flatMap(({ stored, timer }) => counterRaise(stored.id, timer.messageVersion!)),
+    ...judged.map((entry) => counterRead(mainIdOf(entry))),
+  ];
+  const counters = await store.change(changes, nowMs, signal);
+  const outdated = judged.filter((entry, index) =>
+    isOutdated(
+      entry.timer.messageVersion!,
+      waiting.get(entry),
+      counters[2 * corrections.length + index]!,
+    )
+  );
+  const overtaken = corrections
+    .map((entry, index) => ({
+      entry,
+      excess: counters[2 * index + 1]! - rankOf(entry.timer.messageVersion!),
+    }))
+    .filter(({ excess }) => excess > 0);
+  const withheld = new Set([...outdated, ...overtaken.map(({ entry }) => entry)]);
+  // If this fails, they wait for the next claim. Sent now, they would lose all their retries.
+  const current = await lowerCountersOfCurrent(store, overtaken, nowMs, signal).catch(() => []);
+  for (const entry of current) withheld.delete(entry);
+  return { toSend: claimed.filter((entry) => !withheld.has(entry)), outdated };
 }
 
-/** Creates the warning for a retry that was dropped. */
-export function retryReplacedWarning({ queue, message: { body } }: Timer): BabelQueueEvent {
+/**
+ * Examines corrections whose counter exceeds their rank. If such a timer is gone, it was replaced
+ * after its claim. If it is still there, it is the _current_ version, and the counter was raised by
+ * a clock that is ahead. Returns the current ones, after lowering their counters to their ranks.
+ */
+async function lowerCountersOfCurrent(
+  store: CompanionStore,
+  overtaken: readonly { readonly entry: ClaimedTimer; readonly excess: number }[],
+  nowMs: number,
+  signal: AbortSignal,
+): Promise<ClaimedTimer[]> {
+  if (overtaken.length === 0) return [];
+  const holders = await store.find(overtaken.map(({ entry }) => entry.stored.id), signal);
+  const current = overtaken.filter(({ entry }, i) => holders[i]?.version === entry.stored.version);
+  const changes = current.map(({ entry, excess }) => ({
+    key: counterKeyOf(entry.stored.id),
+    by: -excess,
+  }));
+  if (changes.length > 0) await store.change(changes, nowMs, signal);
+  return current.map(({ entry }) => entry);
+}
+
+/** Returns the id that is derived from the message's `meta.id`. Only a retry can have another. */
+function mainIdOf({ stored, timer }: ClaimedTimer): string {
+  return timer.retryOf ?? stored.id;
+}
+
+/** Creates the warning for a retry or a next run that was dropped. */
+export function retryReplacedWarning(
+  { queue, retryOf, message: { body } }: Timer,
+): BabelQueueEvent {
   const { urn = "", attempts } = projectionOf(body) ?? {};
   const subject = {
     queue,
@@ -110,7 +218,8 @@ export function retryReplacedWarning({ queue, message: { body } }: Timer): Babel
     messageId: identityOf(body)?.id ?? "",
     attempt: (attempts ?? 0) + 1,
   };
-  const message = `the pending retry of message '${subject.messageId}' was removed, ` +
+  const what = retryOf ? "pending retry" : "next run";
+  const message = `the ${what} of message '${subject.messageId}' was removed, ` +
     "because the message was cancelled or a newer version was published";
   return { level: "warn", type: "warning", code: "retryReplaced", message, subject };
 }

@@ -305,9 +305,9 @@ test("a version from other code removes the second run's retry after the first r
 test("cancel() waits for a pending publish only if it has the same id, and rejects if its signal aborts", () =>
   withFixture(BROKERS.redis, async ({ clock, client, store }) => {
     const { bq } = client();
-    const swap = store.swap.bind(store);
+    const replace = store.replace.bind(store);
     await publishVersion(bq, 1, PERIOD_MS);
-    store.swap = (...args) => clock.sleep(SECOND).then(() => swap(...args));
+    store.replace = (...args) => clock.sleep(SECOND).then(() => replace(...args));
     void bq.publish(URN, {}, { messageId: "other", delayMs: PERIOD_MS, cancelable: true });
     await clock.advance(0);
 
@@ -348,24 +348,8 @@ test("health() reports a failure to publish a due timer only until the worker st
     assert.equal(bq.health().companion?.error, null);
   }));
 
-test("a publisher without read permission on the store can publish and replace a cancelable message", () =>
-  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
-    const { bq } = client();
-    const { find } = store;
-    const ran: unknown[] = [];
-    store.find = () => Promise.reject(new Error("permission denied"));
-    await publishVersion(bq, 1, SECOND);
-    await publishVersion(bq, 2, SECOND);
-
-    // The worker does have read permission.
-    Object.assign(store, { find });
-    await start(bq.handle(URN, ({ version }) => void ran.push(version)), clock);
-    await clock.advance(5 * SECOND);
-    assert.deepEqual(ran, [2]);
-  }));
-
-test("a newer version removes every retry, even if its find() is slow", () =>
-  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+test("a newer version outdates every retry, including those that it cannot look up", () =>
+  withFixture(BROKERS.redis, async ({ clock, client }) => {
     const { bq } = client({ retry: { baseMs: 10 * SECOND } });
     const retried: number[] = [];
     bq.handle<{ version: number }>(URN, async ({ version }, { attempt }) => {
@@ -379,8 +363,6 @@ test("a newer version removes every retry, even if its find() is slow", () =>
     // Versions 1 to 3 have failed, and their retries are waiting.
     assert.equal((await bq.size()).timers, 3);
 
-    const find = store.find.bind(store);
-    store.find = (...args) => clock.sleep(1).then(() => find(...args));
     await Promise.all([publishVersion(bq, 7, 100 * SECOND), clock.advance(60 * SECOND)]);
     assert.deepEqual(retried, []);
     // Only version 7 is still waiting.
@@ -418,67 +400,50 @@ test("after cancel(), another URN may use a cancelable id", () =>
     assert.equal((await bq.size()).timers, 1);
   }));
 
-for (const [slowVersion, fastVersion] of [[1, 2], [2, 1]] as const) {
-  test(`of two concurrent publishes the later one wins, if version ${fastVersion} is stored first`, () =>
-    withFixture(BROKERS.redis, async ({ clock, client, store }) => {
-      const swap = store.swap.bind(store);
-      store.swap = async (swaps, signal) => {
-        const text = new TextDecoder().decode(swaps[0]!.timers[0]!.data);
-        await clock.sleep(text.includes(`"version":${slowVersion}`) ? 2 * SECOND : SECOND);
-        return swap(swaps, signal);
-      };
-      const first = publishVersion(client().bq, 1, PERIOD_MS);
-      await clock.advance(1);
-      const second = publishVersion(client().bq, 2, PERIOD_MS);
-      await Promise.all([first, second, clock.advance(5 * SECOND)]);
+const waitingData = (bq: BabelQueue): Promise<unknown[]> =>
+  Array.fromAsync(bq.peek(), ({ body }) => JSON.parse(new TextDecoder().decode(body)).data);
 
-      const timers = await Array.fromAsync(client().bq.peek());
-      const waiting = timers.map(({ body }) => JSON.parse(new TextDecoder().decode(body)).data);
-      assert.deepEqual(waiting, [{ version: 2 }]);
-    }));
+/** Makes each `replace` call arrive late. Handlers do not use that method. */
+function delayPublishes({ store, clock }: Fixture, delayMs: number): void {
+  const replace = store.replace.bind(store);
+  store.replace = (...args) => clock.sleep(delayMs).then(() => replace(...args));
 }
 
-test("a publish that loses every race gives way, even to publishers whose clocks are behind", () =>
-  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+test("a cancelable publish is one store call, whether its id is free or taken", () =>
+  withFixture(BROKERS.redis, async ({ client, calls }) => {
     const { bq } = client();
-    const { bq: rival } = client({ clock: { ...clock, now: () => clock.now() - 10 * SECOND } });
-    const swap = store.swap.bind(store);
-    let races = 0;
-    store.swap = async (swaps, signal) => {
-      const text = new TextDecoder().decode(swaps[0]!.timers[0]!.data);
-      if (text.includes('"version":0') && races < 10) {
-        await publishVersion(rival, ++races, PERIOD_MS);
-      }
-      return swap(swaps, signal);
-    };
-    await publishVersion(bq, 0, PERIOD_MS);
+    await publishVersion(bq, 1, PERIOD_MS);
+    await publishVersion(bq, 2, PERIOD_MS);
 
-    assert.equal(races, 3);
-    const timers = await Array.fromAsync(bq.peek());
-    const waiting = timers.map(({ body }) => JSON.parse(new TextDecoder().decode(body)).data);
-    assert.deepEqual(waiting, [{ version: 3 }]);
+    const timerCalls = calls.filter((name) => /^(replace|put|swap|find|change|remove)$/.test(name));
+    assert.deepEqual(timerCalls, ["replace", "replace"]);
+    assert.deepEqual(await waitingData(bq), [{ version: 2 }]);
   }));
 
-for (const [skewMs, failedSwaps] of [[-10 * SECOND, 1], [SECOND, 5]] as const) {
-  test(`a publish does not give way to an earlier one (refused swaps: ${failedSwaps})`, () =>
-    withFixture(BROKERS.redis, async ({ clock, client, store }) => {
-      await publishVersion(client().bq, 1, PERIOD_MS);
-      const { bq } = client({ clock: { ...clock, now: () => clock.now() + skewMs } });
-      const swap = store.swap.bind(store);
-      let swapCount = 0;
-      // A store with optimistic locks also refuses a swap if, for instance, a claim touches the row.
-      store.swap = (swaps, signal) =>
-        ++swapCount <= failedSwaps ? Promise.resolve([false]) : swap(swaps, signal);
-      await publishVersion(bq, 2, PERIOD_MS);
+test("of two concurrent publishes, the one that is stored last runs and is retried", () =>
+  withFixture(BROKERS.redis, async (fixture) => {
+    const { clock, client, store } = fixture;
+    const { bq } = client({ retry: { baseMs: SECOND } });
+    const ran: string[] = [];
+    bq.handle(URN, ({ version }, { attempt }) => {
+      ran.push(`${version}:${attempt}`);
+      if (version === 1 && attempt === 1) throw new Error("busy");
+    });
+    await start(bq, clock);
+    const { replace } = store;
+    delayPublishes(fixture, 2 * SECOND);
+    const first = publishVersion(client().bq, 1);
+    await clock.advance(1);
+    Object.assign(store, { replace });
 
-      const timers = await Array.fromAsync(bq.peek());
-      const waiting = timers.map(({ body }) => JSON.parse(new TextDecoder().decode(body)).data);
-      assert.deepEqual(waiting, [{ version: 2 }]);
-    }));
-}
+    // Version 2 has the higher rank, and has run by the time that version 1 is stored.
+    await Promise.all([first, publishVersion(client().bq, 2), clock.advance(10 * SECOND)]);
+    assert.deepEqual(ran, ["2:1", "1:1", "1:2"]);
+  }));
 
-test("a publish replaces a series whose handler republishes before each of its swaps", () =>
-  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+test("a slow publish replaces a series whose handler republishes meanwhile", () =>
+  withFixture(BROKERS.redis, async (fixture) => {
+    const { clock, client } = fixture;
     const { bq: worker } = client();
     const ran: number[] = [];
     worker.handle<{ version: number }>(URN, async ({ version }) => {
@@ -487,23 +452,16 @@ test("a publish replaces a series whose handler republishes before each of its s
     });
     await start(worker, clock);
     await publishVersion(worker, 1, SECOND);
-    const swap = store.swap.bind(store);
-    let swapCount = 0;
-    store.swap = async (swaps, signal) => {
-      if (new TextDecoder().decode(swaps[0]!.timers[0]!.data).includes('"version":2')) {
-        swapCount++;
-        await clock.sleep(1.25 * SECOND);
-      }
-      return swap(swaps, signal);
-    };
+    delayPublishes(fixture, 2.5 * SECOND);
     await Promise.all([publishVersion(client().bq, 2, SECOND), clock.advance(20 * SECOND)]);
 
-    assert.equal(swapCount, 2);
+    // Version 1 runs at 1 s and 2 s.
     assert.deepEqual(ran, [1, 1, 2]);
   }));
 
-test("a publish that reads its id as free replaces the next run and the retry written meanwhile", () =>
-  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+test("a slow publish replaces the next run and the retry that were written meanwhile", () =>
+  withFixture(BROKERS.redis, async (fixture) => {
+    const { clock, client } = fixture;
     const { bq: worker } = client({ retry: { baseMs: 10 * SECOND } });
     const ran: string[] = [];
     worker.handle<{ version: number }>(URN, async ({ version }, { attempt }) => {
@@ -516,25 +474,15 @@ test("a publish that reads its id as free replaces the next run and the retry wr
     await start(worker, clock);
     await publishVersion(worker, 1);
     await clock.advance(SECOND);
-    const swap = store.swap.bind(store);
-    let swapCount = 0;
-    // The first swap loses a race, and the second arrives after the handler has failed.
-    store.swap = async (swaps, signal) => {
-      if (new TextDecoder().decode(swaps[0]!.timers[0]!.data).includes('"version":2')) {
-        if (++swapCount === 1) return [false];
-        await clock.sleep(2 * SECOND);
-      }
-      return swap(swaps, signal);
-    };
+    delayPublishes(fixture, 2 * SECOND);
     await Promise.all([publishVersion(client().bq, 2, 30 * SECOND), clock.advance(2 * PERIOD_MS)]);
 
-    assert.equal(swapCount, 2);
     assert.deepEqual(ran, ["1:1", "2:1"]);
   }));
 
-test("a publish that loses its race to a release still drops the series' retry", () =>
-  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
-    const { bq: worker } = client({ retry: { baseMs: 4 * SECOND, jitter: "none" } });
+test("a publish that finds its id free still outdates a retry that waits under its own id", () =>
+  withFixture(BROKERS.redis, async ({ clock, client }) => {
+    const { bq: worker, seen } = client({ retry: { baseMs: 4 * SECOND, jitter: "none" } });
     const ran: string[] = [];
     worker.handle<{ version: number }>(URN, async ({ version }, { attempt }) => {
       ran.push(`${version}:${attempt}`);
@@ -544,59 +492,63 @@ test("a publish that loses its race to a release still drops the series' retry",
     });
     await start(worker, clock);
     await publishVersion(worker, 1);
-    await clock.advance(3 * SECOND);
-    const swap = store.swap.bind(store);
-    let swapCount = 0;
-    // The first swap arrives at 5 s, after the third run and the first retry have been released. The
-    // second retry, due at 6 s, waits under its own id, so the publish's next read finds nothing.
-    store.swap = async (swaps, signal) => {
-      if (++swapCount === 1) await clock.sleep(2 * SECOND);
-      return swap(swaps, signal);
-    };
+    // By 5 s, the third run and the first retry have been released. The second retry is due at 6 s.
+    await clock.advance(5 * SECOND);
     await Promise.all([publishVersion(client().bq, 2, 5 * SECOND), clock.advance(20 * SECOND)]);
 
-    assert.equal(swapCount, 2);
     assert.deepEqual(ran.toSorted(), ["1:1", "1:1", "1:1", "1:2", "2:1"]);
+    assert.deepEqual(warningsOf(seen), ["retryReplaced"]);
   }));
 
-test("a slow publish that lost a race does not let its retry run after a newer version", () =>
+test("a publish that is resent after its version has failed keeps that version's retry", () =>
   withFixture(BROKERS.redis, async ({ clock, client, store }) => {
-    const { bq: worker } = client({ retry: { baseMs: 5 * SECOND }, concurrency: 2 });
+    const { bq: worker } = client({ retry: { baseMs: 10 * SECOND } });
     const ran: string[] = [];
     worker.handle<{ version: number }>(URN, async ({ version }, { attempt }) => {
       ran.push(`${version}:${attempt}`);
-      if (version === 2 || attempt > 1) return;
-      await clock.sleep(4 * SECOND);
+      if (ran.length > 1) return;
+      await publishVersion(worker, 2, PERIOD_MS);
       throw new Error("down");
     });
     await start(worker, clock);
-    const swap = store.swap.bind(store);
-    const change = store.change.bind(store);
-    let swapCount = 0;
-    store.swap = (swaps, signal) =>
-      ++swapCount === 1 ? Promise.resolve([false]) : swap(swaps, signal);
-    // If the first publish sets the version counter, that arrives after version 2 is released.
-    store.change = (...args) => clock.sleep(3 * SECOND).then(() => change(...args));
-    const first = publishVersion(client().bq, 1, SECOND / 2);
-    await clock.advance(1);
-    store.change = change;
-    await clock.advance(1.25 * SECOND);
-    await Promise.all([first, publishVersion(client().bq, 2), clock.advance(30 * SECOND)]);
+    const replace = store.replace.bind(store);
+    store.replace = async (...args) => {
+      await replace(...args);
+      await clock.sleep(SECOND);
+      return replace(...args);
+    };
+    await Promise.all([publishVersion(client().bq, 1), clock.advance(15 * SECOND)]);
 
-    assert.deepEqual(ran, ["1:1", "2:1"]);
+    assert.deepEqual(ran, ["1:1", "1:1", "1:2"]);
+  }));
+
+/** Stores bytes under the message's id that the store's comparison of URNs does not accept. */
+async function corruptWaitingTimer(store: Fixture["store"]): Promise<void> {
+  const { signal } = new AbortController();
+  const [queue] = await store.queues(signal);
+  const [timer] = await store.list(queue!, { max: 1 }, signal);
+  await store.put([{ ...timer!, data: new TextEncoder().encode("not a timer") }], signal);
+}
+
+test("a cancelable publish overwrites an unreadable timer under its id", () =>
+  withFixture(BROKERS.redis, async ({ client, store }) => {
+    const { bq } = client();
+    await publishVersion(bq, 1, PERIOD_MS);
+    await corruptWaitingTimer(store);
+
+    await publishVersion(bq, 2, PERIOD_MS);
+    assert.deepEqual(await waitingData(bq), [{ version: 2 }]);
   }));
 
 test("a stored publish succeeds, even if the store then fails for another one of its batch", () =>
   withFixture(BROKERS.redis, async ({ client, store }) => {
     const { bq } = client();
-    const swap = store.swap.bind(store);
-    // The second swap of the batch loses a race, and the store is down when it is repeated.
-    store.swap = async (swaps, signal) => {
-      store.swap = () => Promise.reject(new Error("down"));
-      return [...await swap(swaps.slice(0, 1), signal), false];
-    };
+    await publishVersion(bq, 1, PERIOD_MS);
+    await corruptWaitingTimer(store);
+    store.put = () => Promise.reject(new Error("down"));
+
     const results = await Promise.allSettled(
-      ["a", "b"].map((messageId) => bq.publish(URN, {}, { messageId, cancelable: true })),
+      ["free", ID].map((messageId) => bq.publish(URN, {}, { messageId, cancelable: true })),
     );
     assert.deepEqual(results.map(({ status }) => status), ["fulfilled", "rejected"]);
   }));

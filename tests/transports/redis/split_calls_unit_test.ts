@@ -3,7 +3,7 @@
  * (`transports/redis/companion/split_calls.ts`).
  *
  * @module
- * @level quick
+ * @level unit
  */
 
 import { PublishUncertainError } from "@bq/core/transport";

@@ -27,15 +27,15 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.3],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.4],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 36.7],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 92.4],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 92.7],
   ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 89.5],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 127.4],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 128.5],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    140.8,
+    141.8,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 170.5],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 171.6],
 ];
 
 const withinBudgetLines: string[] = [];

@@ -8,6 +8,7 @@
  */
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { Redis } from "ioredis";
 import type { Settlement } from "@bq/core/transport";
 import { settleOne } from "../../../../features/testing/settle_one.ts";
@@ -64,8 +65,11 @@ async function commandsToSettle(
       .filter(({ source, command }) => source === "lua" && command[1] === processing)
       .map(({ command }) => command.toSpliced(1, 1));
   } finally {
+    // ioredis keeps a timer until the socket has closed.
+    const hasEnded = once(monitor, "end");
     monitor.disconnect();
     client.disconnect();
+    await hasEnded;
     await fixture.close();
   }
 }

@@ -8,7 +8,7 @@
  * @module
  */
 
-import type { StoredTimer, TimerClaim, TimerSwap } from "@bq/core/companion";
+import type { StoredTimer, TimerClaim, TimerReplacement, TimerSwap } from "@bq/core/companion";
 import { Client } from "./client.ts";
 import type { Work } from "./work.ts";
 import type { World } from "./world.ts";
@@ -115,6 +115,7 @@ export function addInterruption(world: World): void {
 /** Returns the timers that a companion call writes, removes or postpones. */
 export function timersOf(method: string, [firstArg]: readonly unknown[]): readonly StoredTimer[] {
   if (method === "swap") return (firstArg as TimerSwap[]).flatMap(({ timers }) => timers);
+  if (method === "replace") return (firstArg as TimerReplacement[]).map(({ timer }) => timer);
   return ["put", "remove", "postpone"].includes(method) ? firstArg as StoredTimer[] : [];
 }
 

@@ -95,6 +95,6 @@ test("a message may wait in the line while its tenant keeps reaching its cap on 
 });
 
 test("a worker that stops while the line is full may requeue its buffer, although SQS counts that", async () => {
-  const { seen } = await expectGreen(2_500_153, "features");
+  const { seen } = await expectGreen(2_500_232, "features");
   assert.ok(seen.has("line full at a stop"), "the seed no longer produces this situation");
 });

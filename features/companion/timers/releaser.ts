@@ -309,7 +309,7 @@ export class Releaser {
     let error: Error | undefined;
     for (const [index, claimedTimer] of dueTimers.entries()) {
       const outcome = outcomes[index]!;
-      if (outcome.status === "confirmed") this.#onConfirmed(fullName, claimedTimer.stored);
+      if (outcome.status === "confirmed") this.#onConfirmed(fullName, claimedTimer);
       else if (isTooLargeError(outcome.error)) toPark.set(claimedTimer.stored, outcome.error);
       else {
         error = outcome.error;
@@ -359,10 +359,13 @@ export class Releaser {
     return toSend;
   }
 
-  #onConfirmed(fullName: string, stored: StoredTimer): void {
+  #onConfirmed(fullName: string, { stored, timer }: ClaimedTimer): void {
     this.released++;
     this.fed.add(fullName);
     this.withdraw(asSent(stored, this.#host.transport));
+    // Since the claim, a next run may have moved this retry to its own id (`version_writes.ts`).
+    const { id, version, queue } = stored;
+    if (timer.retryOf === id) this.withdraw({ id: version, version, queue });
   }
 
   /** Removes the pending timers. If the store fails, keeps them for later and returns false. */

@@ -239,3 +239,30 @@ test("a handler whose cancel of its own id finds nothing keeps its retry and its
     await clock.advance(15 * SECOND);
     assert.deepEqual(ran, ["first:1", "next:1", "first:2"]);
   }));
+
+test("a retry runs once, even if a next run takes its id between its claim and its removal", () =>
+  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+    const { bq } = client({ retry: RETRY, concurrency: 2 });
+    const ran: string[] = [];
+    bq.handle(URN, async ({ name }, { attempt }) => {
+      ran.push(`${name}:${attempt}`);
+      if (name === "second") {
+        await clock.sleep(12 * SECOND);
+        await publish(bq, "third", HOUR);
+      } else if (attempt === 1) {
+        await publish(bq, "second");
+        await clock.sleep(SECOND);
+        throw new Error("busy");
+      }
+    });
+    await publish(bq, "first");
+    await start(bq, clock);
+    await clock.advance(5 * SECOND);
+    // The retry is claimed after 11 seconds, and "third" is stored while its removal is under way.
+    const remove = store.remove.bind(store);
+    store.remove = (...args) => clock.sleep(3 * SECOND).then(() => remove(...args));
+    await clock.advance(30 * SECOND);
+
+    assert.deepEqual(ran, ["first:1", "second:1", "first:2"]);
+    assert.equal((await bq.size()).timers, 1);
+  }));

@@ -479,6 +479,8 @@ redisTest(
       NEVER_ABORTED,
     );
     assert.equal((await store.queues(NEVER_ABORTED)).length, 1_001);
+    await store.remove(ids.map((id) => timer(`new ${id}`, { queue: id })), NEVER_ABORTED);
+    assert.equal((await store.queues(NEVER_ABORTED)).length, 1);
     assert.ok(requestSizes.length > 3 && Math.max(...requestSizes) <= 3_999, `${requestSizes}`);
 
     // One swap is atomic, so it stays whole.

@@ -308,17 +308,20 @@ export abstract class ScriptStore implements CompanionStore {
     newDueAt: string,
     signal: AbortSignal,
   ): Promise<void> {
-    const { queues, numberOf: queueNumberOf } = indexQueues(timers);
-    const args = [
-      newDueAt,
-      ...timers.flatMap((timer) => [
-        timer.id,
-        queueNumberOf(timer),
-        encodeHead(timer),
-        timer["~wasSent"] ? "1" : "0",
-      ]),
-    ];
-    await this.run(this.#buildTimerCall(scripts.SETTLE, queues, args), signal);
+    await sendInHalves(timers, (part) => countArguments([], part), async (part) => {
+      const { queues, numberOf: queueNumberOf } = indexQueues(part);
+      const args = [
+        newDueAt,
+        ...part.flatMap((timer) => [
+          timer.id,
+          queueNumberOf(timer),
+          encodeHead(timer),
+          timer["~wasSent"] ? "1" : "0",
+        ]),
+      ];
+      await this.run(this.#buildTimerCall(scripts.SETTLE, queues, args), signal);
+      return [];
+    });
   }
 
   /**
@@ -369,7 +372,7 @@ export abstract class ScriptStore implements CompanionStore {
   }
 }
 
-/** Counts the keys and arguments of `put.lua`, apart from the fixed ones. */
+/** Counts the keys and arguments of `put.lua` or `settle.lua`, apart from the fixed ones. */
 function countArguments(conditions: readonly unknown[], timers: readonly TimerVersion[]): number {
   const queues = new Set(timers.map(({ queue }) => queue));
   return 3 * conditions.length + 4 * timers.length + 2 * queues.size;

@@ -168,9 +168,13 @@ async function endReplacedSeries(
     // stay. What the first write replaced is then unknown, so assume that there are retries.
     const oldHolders = holders.filter(({ held }) => !isInSeriesOf(held, version));
     retries.push(...oldHolders.filter(isRetry));
-    const mayHaveRetries = oldHolders.length < holders.length ||
-      oldHolders.some(({ held }) => held?.messageVersion && !isCorrection(held));
-    return mayHaveRetries ? counterRaise(timer.id, version) : [];
+    if (oldHolders.length < holders.length) return counterRaise(timer.id, version);
+    const oldTimers = oldHolders.flatMap(({ held }) => held?.messageVersion ? [held] : []);
+    if (oldTimers.every(isCorrection)) return [];
+    // Raise it only just above the replaced series. A concurrent correction with a lower rank may
+    // have replaced this one by now, and a higher counter would drop its retries and next runs.
+    const oldRank = Math.max(...oldTimers.map(({ messageVersion }) => rankOf(messageVersion!)));
+    return counterRaise(timer.id, `${Math.min(oldRank + 1, rankOf(version))}`);
   });
   if (changes.length === 0) return;
   await Promise.allSettled([

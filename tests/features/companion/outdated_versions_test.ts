@@ -266,3 +266,30 @@ test("a retry runs once, even if a next run takes its id between its claim and i
     assert.deepEqual(ran, ["first:1", "second:1", "first:2"]);
     assert.equal((await bq.size()).timers, 1);
   }));
+
+test("a correction keeps its retry if a concurrent one that it has replaced raises the counter late", () =>
+  withFixture(BROKERS.redis, async (fixture) => {
+    const { clock, client, store } = fixture;
+    const ran = await startFailingWorker(fixture);
+    const [slow, quick] = [client().bq, client().bq];
+    await publish(quick, "old");
+    await clock.advance(SECOND);
+    const delayNextCall = (method: "replace" | "change", delayMs: number): void => {
+      const original = store[method];
+      const delayed = async (...args: unknown[]): Promise<unknown> => {
+        Object.assign(store, { [method]: original });
+        await clock.sleep(delayMs);
+        return Reflect.apply(original, store, args);
+      };
+      Object.assign(store, { [method]: delayed });
+    };
+    delayNextCall("replace", 100);
+    const publishes = [publish(slow, "kept")];
+    await clock.advance(10);
+    delayNextCall("change", 2 * SECOND);
+    publishes.push(publish(quick, "replaced", SECOND));
+    await clock.advance(15 * SECOND);
+    await Promise.all(publishes);
+
+    assert.deepEqual(ran, ["old:1", "kept:1", "kept:2"]);
+  }));

@@ -28,7 +28,7 @@ import {
 } from "../../internal/sql/store_table.ts";
 import { buildStatements, migrationStatements, PURGE_ROWS, type Statements } from "./sql_text.ts";
 import { createStore, type Step } from "./step.ts";
-import { advance, entriesFromText, entriesToText, type Window } from "./window.ts";
+import { advance, endOf, entriesFromText, entriesToText, type Window } from "./window.ts";
 
 /** Options of {@linkcode sqlRateLimitStore}. */
 export interface SqlRateLimitStoreOptions {
@@ -174,8 +174,7 @@ class WindowTable {
   /** Returns false if another writer came first. A null `revision` means that no row was read. */
   async #tryWrite(name: string, window: Window, revision: string | null): Promise<boolean> {
     const { entries, pausedUntilMs } = window;
-    const endsAtMs = Math.max(entries.at(-1)?.[0] ?? 0, pausedUntilMs);
-    const expiresAtMs = Math.ceil(endsAtMs / EXPIRY_GRAIN_MS) * EXPIRY_GRAIN_MS;
+    const expiresAtMs = Math.ceil(endOf(window) / EXPIRY_GRAIN_MS) * EXPIRY_GRAIN_MS;
     // The revision is a UUID, because a counter would repeat if the row were deleted and recreated.
     const values = [entriesToText(entries), pausedUntilMs, expiresAtMs, uuid(), name];
     try {

@@ -1,5 +1,5 @@
 /**
- * The sliding window algorithm of the SQL rate limit store. The Redis store has a copy in Lua.
+ * The sliding window algorithm of the SQL and memory stores. The Redis store has a copy in Lua.
  *
  * A _start_ is permission for one message to begin, and counts against the limit for `perMs`. A
  * limit's _window_ lists the starts that still count, grouped into _entries_ by when they expire.
@@ -55,6 +55,11 @@ export function advance(
     freeAtMs = Math.max(freeAtMs, endsAtMs);
   }
   return { window, grant: withUnused({ taken, left: 0, waitMs: freeAtMs - nowMs }, unused) };
+}
+
+/** Returns the time from which a window no longer limits anything, and so may be deleted. */
+export function endOf({ entries, pausedUntilMs }: Window): number {
+  return Math.max(entries.at(-1)?.[0] ?? 0, pausedUntilMs);
 }
 
 /** Encodes entries as JSON pairs. Each time is relative to the previous, to keep the row short. */

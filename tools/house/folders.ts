@@ -198,6 +198,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "targets.ts",
   ],
   "features/operations": ["model/location.ts"],
+  "features/rate_limit": ["memory_windows.ts"],
   "features/watch": ["monitor.ts"],
   "features/idempotency": ["redis_client.ts", "store.ts"],
   "internal/sql": [

@@ -32,7 +32,7 @@ const ALLOWED_IMPORTS: Readonly<Record<string, readonly string[]>> = {
   outbox: [...CLIENT, "internal/sql"],
   otel: CLIENT,
   gdpr: [...CLIENT, "features/schema"],
-  "features/companion": [...CLIENT, "internal/sql"],
+  "features/companion": [...CLIENT, "internal/sql", "features/rate_limit"],
   "features/edge": CLIENT,
   "features/idempotency": [...CLIENT, "internal/sql"],
   "features/jobs": [...CLIENT, "features/companion"],

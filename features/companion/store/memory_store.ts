@@ -4,6 +4,9 @@
  * @module
  */
 
+import { type Clock, systemClock } from "../../../core/clock.ts";
+import type { RateLimitStore } from "../../../runtime/api/rate_limit_store.ts";
+import { MemoryWindows } from "../../rate_limit/memory_windows.ts";
 import {
   type ClaimedTimers,
   type CompanionStore,
@@ -36,6 +39,7 @@ export class MemoryCompanionStore implements CompanionStore {
   readonly #minutesByQueue: Map<string, Map<number, MinuteCount>> = new Map();
   readonly #pauseNotes: Map<string, string> = new Map();
   readonly #counters: Map<string, number> = new Map();
+  readonly #rateWindows: MemoryWindows = new MemoryWindows();
 
   /** The store itself, because every call reaches the same data. */
   get place(): object {
@@ -188,6 +192,10 @@ export class MemoryCompanionStore implements CompanionStore {
       else this.#counters.set(key, value);
       return value;
     }));
+  }
+
+  rateLimits(clock: Clock = systemClock): RateLimitStore {
+    return this.#rateWindows.store(clock);
   }
 
   #findUnchanged(timers: readonly TimerVersion[]): StoredTimer[] {

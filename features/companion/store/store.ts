@@ -4,11 +4,13 @@
  * queues keep their data as timers too.
  *
  * A store never interprets the bytes and strings that it keeps. It also needs no clock: every time
- * comes from the caller, in whole Unix milliseconds.
+ * comes from the caller, in whole Unix milliseconds. Only rate limits count by the server's clock.
  *
  * @module
  */
 
+import type { Clock } from "../../../core/clock.ts";
+import type { RateLimitStore } from "../../../runtime/api/rate_limit_store.ts";
 import type { Finding, TransportWarningCode } from "../../../transports/kit/transport.ts";
 
 /** Identifies one write of a timer. */
@@ -305,6 +307,14 @@ export interface CompanionStore {
     nowMs: number,
     signal: AbortSignal,
   ): Promise<readonly number[]>;
+  /**
+   * Returns a rate limit store that uses this store's connection. A rate limit with `shared: true`
+   * is refused without it.
+   *
+   * @param clock The client's clock, which times calls out. A store without a server also counts by
+   *   it. The default is the system clock.
+   */
+  rateLimits?(clock?: Clock): RateLimitStore;
   /** Returns the server's time, if there is a server. Clients use it only to detect clock skew. */
   now?(signal: AbortSignal): Promise<number | undefined>;
   /** Checks for store settings that can lose timers. It changes nothing. */

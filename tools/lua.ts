@@ -1,5 +1,5 @@
 /**
- * Generates the `scripts.ts` files, which hold the Redis transport's Lua scripts and their SHA-1
+ * Generates the `scripts.ts` files, which hold the Lua scripts for Redis and their SHA-1
  * digests. Run it with `deno task lua`. With `--check`, it writes nothing, and fails if a file is
  * out of date.
  *
@@ -19,6 +19,7 @@ import { report, root } from "./shell.ts";
 const FOLDERS = [
   { path: "transports/redis/lua/", client: "../client.ts" },
   { path: "transports/redis/companion/lua/", client: "../../client.ts" },
+  { path: "features/rate_limit/lua/", client: "./types.ts" },
 ];
 
 const problems: string[] = [];

@@ -30,6 +30,8 @@ export {
 } from "./admin.ts";
 export { type CompanionOptions, defineCompanion, memoryCompanion } from "./companion.ts";
 export { MemoryCompanionStore } from "./store/memory_store.ts";
+export { companionRateStore } from "./store/rate_store.ts";
+export { stepByScript } from "../rate_limit/script.ts";
 export type { Schedule } from "./ticks/record.ts";
 export { processName } from "./workers/process_name.ts";
 export { type ClientKind, isPlainClient } from "../../internal/util/plain_client.ts";

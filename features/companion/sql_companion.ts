@@ -18,13 +18,19 @@ import {
 } from "../../internal/util/option_checks.ts";
 import type { Companion } from "../../runtime/api/options.ts";
 import { type CompanionOptions, defineCompanion } from "./companion.ts";
+import { isPermissionError } from "./sql/sql_faults.ts";
 import { SqlCompanionStore } from "./sql/sql_store.ts";
-import { createStatements, createTables, MAX_TABLE_PREFIX_LENGTH } from "./sql/sql_tables.ts";
+import {
+  createTables,
+  mainStatements,
+  MAX_TABLE_PREFIX_LENGTH,
+  ratesStatements,
+} from "./sql/sql_tables.ts";
 
 /** The location of a companion's tables. */
 export interface SqlCompanionTables {
   /**
-   * The name prefix of the five tables, at most 50 characters. For example, the timers are in
+   * The name prefix of the six tables, at most 50 characters. For example, the timers are in
    * `<table>_timers`.
    *
    * @default {"babelqueue_companion"}
@@ -51,7 +57,10 @@ export interface SqlCompanionOptions extends CompanionOptions, SqlCompanionTable
 
 /** A companion that keeps its data in a SQL database. */
 export interface SqlCompanion extends Companion {
-  /** Creates any missing tables and indexes. Several processes may run it concurrently. */
+  /**
+   * Creates any missing tables and indexes. Several processes may run it concurrently. For a user
+   * who may not create tables, it skips `<table>_rates`, which only shared rate limits need.
+   */
   migrate(): Promise<void>;
 }
 
@@ -100,7 +109,14 @@ export function sqlCompanion(
   const store = new SqlCompanionStore(executor, baseName, migrate);
   return {
     ...defineCompanion(store, name === undefined ? {} : { name }),
-    migrate: () => createTables(executor, baseName),
+    async migrate(): Promise<void> {
+      await createTables(executor, baseName, mainStatements(executor.dialect, baseName));
+      try {
+        await createTables(executor, baseName, ratesStatements(executor.dialect, baseName));
+      } catch (error) {
+        if (!isPermissionError(error)) throw error;
+      }
+    },
   };
 }
 
@@ -116,5 +132,6 @@ export function sqlCompanionDdl(dialect: SqlDialect, options: SqlCompanionTables
   oneOf("postgres", "mysql", "sqlite")("dialect", dialect);
   const { table = DEFAULT_TABLE_PREFIX, schema } = checkOptions(options, TABLE_CHECKS);
   const baseName: TableName = { table, schema };
-  return createStatements(dialect, baseName).map(({ sql }) => sql);
+  const statements = [...mainStatements(dialect, baseName), ...ratesStatements(dialect, baseName)];
+  return statements.map(({ sql }) => sql);
 }

@@ -60,39 +60,40 @@ export function buildStatements(name: TableName, dialect: SqlDialect): Statement
   };
 }
 
+/** Returns the statements that create the table, and its index unless that is part of the table. */
+export function creationStatements(
+  dialect: SqlDialect,
+  name: TableName,
+  indexName: string,
+): readonly [table: string, index?: string] {
+  const table = quotedName(dialect, name.table, name.schema);
+  const createTable = (nameType: string, indexClause: string = ""): string =>
+    `CREATE TABLE IF NOT EXISTS ${table} (name ${nameType} NOT NULL PRIMARY KEY, starts TEXT NOT NULL, ` +
+    `paused_until BIGINT NOT NULL, expires_at BIGINT NOT NULL, revision VARCHAR(36) NOT NULL${indexClause})`;
+  if (dialect === "mysql") {
+    // A binary column keeps names distinct that differ only in case, accents or trailing spaces.
+    return [createTable(`VARBINARY(${MAX_NAME_BYTES})`, `, INDEX ${indexName} (expires_at)`)];
+  }
+  const target = dialect === "sqlite"
+    ? `${quotedName(dialect, indexName, name.schema)} ON ${quotedName(dialect, name.table)}`
+    : `${indexName} ON ${table}`;
+  return [createTable("TEXT"), `CREATE INDEX IF NOT EXISTS ${target} (expires_at)`];
+}
+
 /**
- * Returns the statements that create the table and its index. On a database server it checks what
- * exists, because `IF NOT EXISTS` requires ownership even when nothing is missing.
+ * Returns the statements that create what is missing. On a database server it checks what exists,
+ * because `IF NOT EXISTS` requires ownership even when nothing is missing.
  */
 export async function migrationStatements(
   db: SqlRunner,
   name: TableName,
 ): Promise<readonly string[]> {
-  const { dialect } = db;
-  const table = quotedName(dialect, name.table, name.schema);
-  const indexName = expiryIndexName(name);
-  const createTable = (nameType: string, indexClause: string = ""): string =>
-    `CREATE TABLE IF NOT EXISTS ${table} (name ${nameType} NOT NULL PRIMARY KEY, starts TEXT NOT NULL, ` +
-    `paused_until BIGINT NOT NULL, expires_at BIGINT NOT NULL, revision VARCHAR(36) NOT NULL${indexClause})`;
-  switch (dialect) {
-    case "postgres": {
-      const existingParts = await findExistingPostgresParts(db, name, "revision");
-      return [
-        ...existingParts.has("table") ? [] : [createTable("TEXT")],
-        ...existingParts.has("index")
-          ? []
-          : [`CREATE INDEX IF NOT EXISTS ${indexName} ON ${table} (expires_at)`],
-      ];
-    }
-    case "mysql":
-      if (await mysqlTableExists(db, name)) return [];
-      // A binary column keeps names distinct that differ only in case, accents or trailing spaces.
-      return [createTable(`VARBINARY(${MAX_NAME_BYTES})`, `, INDEX ${indexName} (expires_at)`)];
-    case "sqlite":
-      return [
-        createTable("TEXT"),
-        `CREATE INDEX IF NOT EXISTS ${quotedName(dialect, indexName, name.schema)} ` +
-        `ON ${quotedName(dialect, name.table)} (expires_at)`,
-      ];
-  }
+  const [table, index] = creationStatements(db.dialect, name, expiryIndexName(name));
+  if (index === undefined) return await mysqlTableExists(db, name) ? [] : [table];
+  if (db.dialect === "sqlite") return [table, index];
+  const existingParts = await findExistingPostgresParts(db, name, "revision");
+  return [
+    ...existingParts.has("table") ? [] : [table],
+    ...existingParts.has("index") ? [] : [index],
+  ];
 }

@@ -1,5 +1,5 @@
 /**
- * The code that the Redis and SQL rate limit stores share. It validates `take` and `pause`, and
+ * The code that the built-in rate limit stores share. It validates `take` and `pause`, and
  * turns both into a _step_, the one atomic operation that each store implements. A _start_ is
  * permission for one message to begin; `window.ts` explains how starts are counted.
  *
@@ -36,10 +36,15 @@ export interface Step {
   readonly pauseMs: number;
 }
 
-/** Creates a store from `applyStep`, which applies a step to the window stored under `name`. */
-export function createStore(
-  applyStep: (name: string, step: Step, signal?: AbortSignal) => Promise<RateLimitGrant>,
-): Required<RateLimitStore> {
+/** Applies a step to the window that is stored under `name`. */
+export type ApplyStep<Signal = AbortSignal | undefined> = (
+  name: string,
+  step: Step,
+  signal: Signal,
+) => Promise<RateLimitGrant>;
+
+/** Creates a store from its one operation. */
+export function createStore(applyStep: ApplyStep): Required<RateLimitStore> {
   return {
     async take(name, { count, max, perMs: requestedPerMs, signal }) {
       integer(0)("count", count);
@@ -57,7 +62,8 @@ export function createStore(
       }
       const pauseMs = Math.min(Math.ceil(forMs), MAX_SPAN_MS);
       // A pause requests no starts, so `max`, `perMs` and `grainMs` are only placeholders.
-      await applyStep(await toStoreKey(name), { count: 0, max: 1, perMs: 1, grainMs: 1, pauseMs });
+      const step = { count: 0, max: 1, perMs: 1, grainMs: 1, pauseMs };
+      await applyStep(await toStoreKey(name), step, undefined);
     },
   };
 }

@@ -198,7 +198,13 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "targets.ts",
   ],
   "features/operations": ["model/location.ts"],
-  "features/rate_limit": ["memory_windows.ts"],
+  "features/rate_limit": [
+    "memory_windows.ts",
+    "script.ts",
+    "sql_text.ts",
+    "step.ts",
+    "window_table.ts",
+  ],
   "features/watch": ["monitor.ts"],
   "features/idempotency": ["redis_client.ts", "store.ts"],
   "internal/sql": [

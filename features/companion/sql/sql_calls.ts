@@ -23,7 +23,7 @@ import type { TableName } from "../../../internal/sql/store_table.ts";
 import { isMissingTable } from "../../../internal/util/sql_errors.ts";
 import { firstOf, sleep } from "../../../internal/util/timeouts.ts";
 import { isWorkerd } from "../../../internal/util/workerd.ts";
-import { createTables } from "./sql_tables.ts";
+import { type CreateStatement, createTables } from "./sql_tables.ts";
 import { CALL_TIMEOUT_MS } from "../store/store_calls.ts";
 
 const MAX_BACKOFF_MS = 50;
@@ -38,16 +38,26 @@ const SQLITE_BUSY = /database is locked|cannot start a transaction within a tran
 export class SqlCalls {
   readonly #db: SqlExecutor;
   readonly #tableName: TableName;
+  readonly #statements: readonly CreateStatement[];
   readonly #mayMigrate: boolean;
   #assumesTablesExist: boolean;
   #migration: Promise<void> | undefined;
   /** The number of calls that have timed out, and that the database has still not answered. */
   #unansweredCount = 0;
 
-  /** @param mayMigrate Whether to create missing tables on the first call. */
-  constructor(db: SqlExecutor, name: TableName, mayMigrate: boolean) {
+  /**
+   * @param statements They create the tables that the calls use.
+   * @param mayMigrate Whether to create missing tables on the first call.
+   */
+  constructor(
+    db: SqlExecutor,
+    name: TableName,
+    statements: readonly CreateStatement[],
+    mayMigrate: boolean,
+  ) {
     this.#db = db;
     this.#tableName = name;
+    this.#statements = statements;
     this.#mayMigrate = mayMigrate;
     this.#assumesTablesExist = !mayMigrate;
   }
@@ -94,7 +104,7 @@ export class SqlCalls {
     for (let tries = 1;; tries++) {
       try {
         if (needsTables) {
-          await this.#untilAborted(createTables(this.#db, this.#tableName), signal);
+          await this.#untilAborted(this.#createTables(), signal);
         } else if (!this.#assumesTablesExist) await this.#migrate(signal);
         return await attempt();
       } catch (error) {
@@ -121,13 +131,17 @@ export class SqlCalls {
     try {
       // On Cloudflare Workers, a migration that another request started may die with that request.
       if (isWorkerd()) this.#migration = undefined;
-      this.#migration ??= createTables(this.#db, this.#tableName);
+      this.#migration ??= this.#createTables();
       await this.#untilAborted(this.#migration, signal);
       this.#assumesTablesExist = true;
     } finally {
       // Forget the migration after an abort too, because its connection may never answer.
       this.#migration = undefined;
     }
+  }
+
+  #createTables(): Promise<void> {
+    return createTables(this.#db, this.#tableName, this.#statements);
   }
 
   #untilAborted<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {

@@ -5,6 +5,7 @@
  * @module
  */
 
+import type { Clock } from "../../../core/clock.ts";
 import {
   hasOneDatabase,
   type SqlExecutor,
@@ -13,10 +14,18 @@ import {
 } from "../../../internal/sql/executor.ts";
 import { queryStoreRows } from "../../../internal/sql/names.ts";
 import type { TableName } from "../../../internal/sql/store_table.ts";
+import type { RateLimitStore } from "../../../runtime/api/rate_limit_store.ts";
+import { companionRateStore } from "../store/rate_store.ts";
 import { processName } from "../workers/process_name.ts";
 import { SqlCalls } from "./sql_calls.ts";
+import { stepInTable } from "./sql_rates.ts";
 import { bytesOf, idsOf, type NewRow, SqlTable, textOf } from "./sql_rows.ts";
-import { quotedTableName, type TableSuffix } from "./sql_tables.ts";
+import {
+  mainStatements,
+  quotedTableName,
+  ratesStatements,
+  type TableSuffix,
+} from "./sql_tables.ts";
 import { SqlTimers } from "./sql_timers.ts";
 import {
   type CompanionStore,
@@ -44,7 +53,9 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
   readonly name: string;
   readonly processName: string | undefined = processName();
   readonly #db: SqlExecutor;
+  readonly #name: TableName;
   readonly #calls: SqlCalls;
+  readonly #rateCalls: SqlCalls;
   readonly #workers: SqlTable;
   readonly #minutes: SqlTable;
   readonly #pauses: SqlTable;
@@ -53,14 +64,16 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
   #purgedAtMs = -Infinity;
 
   constructor(db: SqlExecutor, name: TableName, mayMigrate: boolean) {
-    const calls = new SqlCalls(db, name, mayMigrate);
+    const calls = new SqlCalls(db, name, mainStatements(db.dialect, name), mayMigrate);
     const openTable = (part: TableSuffix): SqlTable =>
       new SqlTable(db.dialect, quotedTableName(db.dialect, name, part));
     super(calls, openTable("timers"), db.dialect);
     this.name = DIALECT_NAMES[db.dialect];
     this.#nowSecondsSql = NOW_SECONDS_SQL[db.dialect];
     this.#db = db;
+    this.#name = name;
     this.#calls = calls;
+    this.#rateCalls = new SqlCalls(db, name, ratesStatements(db.dialect, name), mayMigrate);
     this.#workers = openTable("workers");
     this.#minutes = openTable("minutes");
     this.#pauses = openTable("pauses");
@@ -68,7 +81,7 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
   }
 
   get "~hasHungCalls"(): boolean {
-    return this.#calls.hasHungCalls;
+    return this.#calls.hasHungCalls || this.#rateCalls.hasHungCalls;
   }
 
   /** Identifies the server, so that callers may share calls. Unknown if a pool may route them. */
@@ -156,6 +169,10 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
       await this.#counters.delete(tx, idsOf(updatedRows.filter(({ total }) => total === 0)));
       return totalsAfterEachChange;
     });
+  }
+
+  rateLimits(clock?: Clock): RateLimitStore {
+    return companionRateStore(stepInTable(this.#rateCalls, this.#db.dialect, this.#name), clock);
   }
 
   /** Sums the counts by queue and minute. An id is the queue's key, then the minute in digits. */

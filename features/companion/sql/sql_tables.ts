@@ -10,6 +10,7 @@
 import { runMigration, type SqlDialect, type SqlExecutor } from "../../../internal/sql/executor.ts";
 import { queryStoreRows, quotedName } from "../../../internal/sql/names.ts";
 import { mysqlTableExists, type TableName } from "../../../internal/sql/store_table.ts";
+import { creationStatements } from "../../rate_limit/sql_text.ts";
 
 /** The suffix of a table's name, which follows the configurable prefix. */
 export type TableSuffix = "timers" | "workers" | "minutes" | "pauses" | "counters";
@@ -70,13 +71,26 @@ export function quotedTableName(
 }
 
 /** A `CREATE` statement, and the name of the table or index that it creates. */
-interface CreateStatement {
+export interface CreateStatement {
   readonly name: string;
   readonly sql: string;
 }
 
-/** Returns the `CREATE` statements for all tables and indexes. `base.table` is their prefix. */
-export function createStatements(dialect: SqlDialect, base: TableName): readonly CreateStatement[] {
+/** Returns the name of the table of shared rate limits. */
+export function ratesTableName({ table, schema }: TableName): TableName {
+  return { table: `${table}_rates`, schema };
+}
+
+/** Returns the `CREATE` statements for the table that only shared rate limits need. */
+export function ratesStatements(dialect: SqlDialect, base: TableName): readonly CreateStatement[] {
+  const name = ratesTableName(base);
+  const indexName = `${name.table}_idx`;
+  const [table, index] = creationStatements(dialect, name, indexName);
+  return [{ name: name.table, sql: table }, ...index ? [{ name: indexName, sql: index }] : []];
+}
+
+/** Returns the `CREATE` statements for all other tables and indexes. `base.table` is their prefix. */
+export function mainStatements(dialect: SqlDialect, base: TableName): readonly CreateStatement[] {
   return tableDefinitions(dialect).flatMap(({ part, columns, indexed }) => {
     const [name, table] = [`${base.table}_${part}`, quotedTableName(dialect, base, part)];
     const create = (inlineIndex: string): CreateStatement => ({
@@ -94,11 +108,14 @@ export function createStatements(dialect: SqlDialect, base: TableName): readonly
 }
 
 /**
- * Creates the missing tables and indexes. If nothing is missing it only reads, so a database user
- * without the `CREATE` privilege can run it.
+ * Runs the statements whose table or index is missing. If nothing is missing it only reads, so
+ * a database user without the `CREATE` privilege can run it.
  */
-export async function createTables(db: SqlExecutor, base: TableName): Promise<void> {
-  const statements = createStatements(db.dialect, base);
+export async function createTables(
+  db: SqlExecutor,
+  base: TableName,
+  statements: readonly CreateStatement[],
+): Promise<void> {
   if (db.dialect === "sqlite") {
     if (await sqliteHasAll(db, base, statements)) return;
     // Without their own transaction, the statements would join any that the user has open on this

@@ -16,6 +16,7 @@ import {
   sqlCompanion,
   sqlCompanionDdl,
 } from "@bq/core/companion";
+import { fakeClock } from "@bq/core/testing";
 import { sqliteRunner } from "../../../internal/sql/sqlite.ts";
 import assert from "node:assert/strict";
 import process from "node:process";
@@ -53,6 +54,18 @@ test("put() waits for the user's transaction on the same connection, and survive
   }
   assert.equal((await store.count("q", NEVER_ABORTED)).count, 2);
   await close();
+});
+
+test("the memory store counts rate limits by the clock that it is given", async () => {
+  const clock = fakeClock();
+  const limits = new MemoryCompanionStore().rateLimits(clock);
+  const take = (name: string) => limits.take(name, { count: 1, max: 1, perMs: 60_000 });
+  // Each new name may purge the store, which must keep the names that still count.
+  for (const name of "abcde") assert.equal((await take(name)).taken, 1);
+  await clock.advance(60_000);
+  assert.deepEqual(await take("a"), { taken: 0, left: 0, waitMs: 1 });
+  await clock.advance(1);
+  assert.equal((await take("a")).taken, 1);
 });
 
 test("with `migrate: false`, a publish names the missing table, and succeeds after migrate()", async () => {

@@ -49,6 +49,8 @@ export function testSqlStore(
   }
 }
 
+const ONE_START = { count: 1, max: 1, perMs: HOUR };
+
 const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise<void>>> = {
   async "six stores that create the tables concurrently all store their timer"(db, table) {
     await Promise.all(
@@ -171,6 +173,22 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
     const store = sqlStore(db, table, false);
     await store.put([timer("a")], NEVER_ABORTED);
     assert.deepEqual(await store.change([{ key: "a", by: 1 }], NOW, NEVER_ABORTED), [1]);
+    assert.equal((await store.rateLimits().take("a", ONE_START)).taken, 1);
+  },
+
+  async "only a rate limit needs the rates table, which migrate() or its first call creates"(
+    db,
+    table,
+  ) {
+    await sqlStore(db, table).put([timer("a")], NEVER_ABORTED);
+    const limits = sqlStore(db, table, false).rateLimits();
+    await assert.rejects(limits.take("a", ONE_START), /_rates.*call migrate\(\) on the companion/s);
+
+    await sqlCompanion(db, { table }).migrate();
+    assert.equal((await limits.take("a", ONE_START)).taken, 1);
+
+    await db.execute(`DROP TABLE ${table}_rates`);
+    assert.equal((await sqlStore(db, table).rateLimits().take("a", ONE_START)).taken, 1);
   },
 
   async "report() deletes expired worker rows, minute counts and counters, but no timers"(

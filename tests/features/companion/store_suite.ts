@@ -716,6 +716,56 @@ const CASES: Readonly<Record<string, Case>> = {
     }
   },
 
+  async "rateLimits() of two stores grant `max` starts in total, and leave no timer"(
+    store,
+    newStore,
+  ) {
+    const limits = [store, newStore()].map((each) => each.rateLimits!());
+    const request = { count: 3, max: 20, perMs: 3_600_000 };
+    assert.deepEqual(await limits[0]!.take("a", { ...request, count: 0 }), {
+      taken: 0,
+      left: 20,
+      waitMs: 0,
+    });
+
+    const grants = await Promise.all(
+      Array.from({ length: 10 }, (_, index) => limits[index % 2]!.take("a", request)),
+    );
+
+    assert.equal(grants.reduce((sum, { taken }) => sum + taken, 0), 20);
+    const { taken, waitMs } = await limits[1]!.take("a", request);
+    assert.equal(taken, 0);
+    assert.ok(waitMs > 3_000_000 && waitMs <= 3_600_001, `the wait is ${waitMs} ms`);
+    assert.deepEqual(await store.queues(NEVER_ABORTED), []);
+  },
+
+  async "rateLimits() keeps similar and unusual names apart"(store) {
+    const limits = store.rateLimits!();
+    const names = ["a", "A", "a ", "{a}", "é😀", "\ud83d", "a\0", "x".repeat(300)];
+    for (const expected of [1, 0]) {
+      for (const name of names) {
+        const { taken } = await limits.take(name, { count: 1, max: 1, perMs: 3_600_000 });
+        assert.equal(taken, expected, JSON.stringify(name));
+      }
+    }
+  },
+
+  async "rateLimits() grants again after the period, but not during another store's pause"(
+    store,
+    newStore,
+  ) {
+    const limits = store.rateLimits!();
+    const take = () => limits.take("a", { count: 1, max: 1, perMs: 20 });
+    assert.equal((await take()).taken, 1);
+    await eventually(async () => (await take()).taken === 1);
+
+    await newStore().rateLimits!().pause!("a", 3_600_000);
+
+    const { taken, waitMs } = await take();
+    assert.equal(taken, 0);
+    assert.ok(waitMs > 3_000_000 && waitMs <= 3_600_001, `the wait is ${waitMs} ms`);
+  },
+
   async "a delayed message reaches a worker, and a cancelled one does not"(store) {
     const bq = new BabelQueue(memory(), { companion: defineCompanion(store), deadLetter: true });
     const handled: unknown[] = [];

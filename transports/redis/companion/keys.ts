@@ -42,6 +42,8 @@ export interface CompanionKeys {
   minutes(queue: string): string;
   /** A string key that holds the integer value of the counter with this name. */
   counter(key: string): string;
+  /** A hash that holds the sliding window of the shared rate limit with this name. */
+  rate(name: string): string;
 }
 
 /** Returns the keys under a prefix. A prefix that has no hash tag is itself used as the tag. */
@@ -57,6 +59,7 @@ export function companionKeys(prefix: string): CompanionKeys {
     due: (queue) => `${base}due:${queue}`,
     minutes: (queue) => `${base}minutes:${queue}`,
     counter: (key) => `${base}counter:${key}`,
+    rate: (name) => `${base}rate:${name}`,
   };
 }
 

@@ -10,12 +10,14 @@
 
 import {
   type ClaimedTimers,
+  companionRateStore,
   type CompanionStore,
   type CounterChange,
   KEPT_MS,
   type MinuteCount,
   processName,
   type ReplacementResult,
+  stepByScript,
   type StoredPause,
   type StoredTimer,
   type TimerClaim,
@@ -25,6 +27,8 @@ import {
   type TimerVersion,
   type WorkerReport,
 } from "@bq/core/companion";
+import type { RateLimitStore } from "@bq/core/rate-limit";
+import type { Clock } from "@bq/core/transport";
 import {
   bytesOf,
   type RedisArgument,
@@ -300,6 +304,14 @@ export abstract class ScriptStore implements CompanionStore {
     const call = { script: scripts.CHANGE, keys, args };
     const addsToCounts = changes.some(({ by }) => by !== null && by !== 0);
     return (await this.#runList(call, signal, addsToCounts ? "counting" : "ordinary")).map(Number);
+  }
+
+  rateLimits(clock?: Clock): RateLimitStore {
+    // A step that is sent twice only wastes starts, so it is an `ordinary` call.
+    const applyStep = stepByScript<AbortSignal>((script, name, args, signal) =>
+      this.run({ script, keys: [this.keys.rate(name)], args }, signal)
+    );
+    return companionRateStore(applyStep, clock);
   }
 
   /** Gives timers a new due time, or removes them if `newDueAt` is `REMOVE`. */

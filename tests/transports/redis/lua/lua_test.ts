@@ -22,7 +22,7 @@ test("the generated scripts are up to date with lua/*.lua", async () => {
   const { code, stderr } = await child("deno", [
     "run",
     "--allow-read",
-    "--allow-write=transports/redis",
+    "--allow-write=transports/redis,features/rate_limit",
     "tools/lua.ts",
     "--check",
   ], { cwd: ROOT });

@@ -1,0 +1,124 @@
+/**
+ * Counts rate limits in a table, for `sqlRateLimitStore` and the SQL companion. Each limit is one
+ * row, which holds its sliding window (see `window.ts`). Updates use optimistic concurrency:
+ *
+ * 1. Read the row, its `revision` and the database's time.
+ * 2. Compute the new window in this process. A request that changes nothing ends here.
+ * 3. Write the row if its revision is unchanged. Otherwise back off and start again.
+ *
+ * The database user needs permission to select, insert, update and delete, on the primary.
+ *
+ * @module
+ */
+
+import { systemClock, systemRandom } from "../../core/clock.ts";
+import { ConnectionError } from "../../core/errors.ts";
+import { codeOf } from "../../core/thrown.ts";
+import { uuid } from "../../core/uuid.ts";
+import type { RateLimitGrant } from "../../runtime/api/rate_limit_store.ts";
+import { isConflict, retryOnConflict } from "../../internal/sql/conflicts.ts";
+import type { SqlDialect, SqlRunner } from "../../internal/sql/executor.ts";
+import { queryStoreRows } from "../../internal/sql/names.ts";
+import { missingColumnError, type TableName } from "../../internal/sql/store_table.ts";
+import { buildStatements, PURGE_ROWS, type Statements } from "./sql_text.ts";
+import type { Step } from "./step.ts";
+import { advance, endOf, entriesFromText, entriesToText, type Window } from "./window.ts";
+
+/** After this many new rows, a store deletes up to {@linkcode PURGE_ROWS} expired rows. */
+const INSERTS_BETWEEN_PURGES = 100;
+/** `expires_at` is rounded up to a multiple of this, so most writes need not update its index. */
+const EXPIRY_GRAIN_MS = 1_000;
+/** Maximum number of tries for an update that keeps losing the race to other writers. */
+const MAX_TRIES = 200;
+/** Maximum backoff between those tries. */
+const MAX_BACKOFF_MS = 50;
+
+/** One table of limits. The statements of each call run on the `db` that it is given. */
+export class WindowTable {
+  readonly #tableName: TableName;
+  readonly #sql: Statements;
+  /** Starts at 1, so that a purge follows the first insert and short-lived processes purge too. */
+  #insertsUntilPurge = 1;
+
+  constructor(dialect: SqlDialect, name: TableName) {
+    this.#tableName = name;
+    this.#sql = buildStatements(name, dialect);
+  }
+
+  async purge(db: SqlRunner): Promise<number> {
+    for (let total = 0;;) {
+      const deletedRows = await this.#deleteExpired(db);
+      total += deletedRows;
+      if (deletedRows < PURGE_ROWS) return total;
+      // SQLite is synchronous, so yield to let timers and other writers run.
+      await systemClock.sleep(1);
+    }
+  }
+
+  async apply(
+    db: SqlRunner,
+    name: string,
+    step: Step,
+    signal?: AbortSignal,
+  ): Promise<RateLimitGrant> {
+    // Purge first, so that the purge does not delay a start that has already been counted.
+    if (this.#insertsUntilPurge <= 0) await this.#deleteExpired(db);
+    for (let tries = 1; tries <= MAX_TRIES; tries++) {
+      const { before: oldWindow, revision, nowMs } = await this.#read(db, name);
+      signal?.throwIfAborted();
+      const { window: newWindow, grant } = advance(oldWindow, step, nowMs);
+      const isUnchanged = grant.taken === 0 && newWindow.pausedUntilMs === oldWindow.pausedUntilMs;
+      if (isUnchanged || await this.#tryWrite(db, name, newWindow, revision)) return grant;
+      await systemClock.sleep(systemRandom() * Math.min(2 ** tries, MAX_BACKOFF_MS));
+    }
+    throw new ConnectionError(
+      `Cannot write a rate limit to '${this.#tableName.table}': ` +
+        `the limit's row seemed to change between the read and the write, ${MAX_TRIES} times in ` +
+        "succession",
+    );
+  }
+
+  async #read(
+    db: SqlRunner,
+    name: string,
+  ): Promise<{ before: Window; revision: string | null; nowMs: number }> {
+    const [row = {}] = await retryOnConflict(() => queryStoreRows(db, this.#sql.read, [name]));
+    if (row["now_ms"] === undefined) throw missingColumnError(row);
+    return {
+      before: {
+        entries: entriesFromText(String(row["starts"] ?? "[]")),
+        pausedUntilMs: Number(row["paused_until"] ?? 0),
+      },
+      revision: (row["revision"] ?? null) as string | null,
+      nowMs: Number(row["now_ms"]),
+    };
+  }
+
+  /** Returns false if another writer came first. A null `revision` means that no row was read. */
+  async #tryWrite(
+    db: SqlRunner,
+    name: string,
+    window: Window,
+    revision: string | null,
+  ): Promise<boolean> {
+    const { entries, pausedUntilMs } = window;
+    const expiresAtMs = Math.ceil(endOf(window) / EXPIRY_GRAIN_MS) * EXPIRY_GRAIN_MS;
+    // The revision is a UUID, because a counter would repeat if the row were deleted and recreated.
+    const values = [entriesToText(entries), pausedUntilMs, expiresAtMs, uuid(), name];
+    try {
+      if (revision !== null) {
+        return await db.execute(this.#sql.update, [...values, revision]) > 0;
+      }
+      this.#insertsUntilPurge--;
+      return await db.execute(this.#sql.insert, values) > 0;
+    } catch (error) {
+      if (isConflict(error) || codeOf(error) === "ER_DUP_ENTRY") return false;
+      throw error;
+    }
+  }
+
+  #deleteExpired(db: SqlRunner): Promise<number> {
+    this.#insertsUntilPurge = INSERTS_BETWEEN_PURGES;
+    return retryOnConflict(() => db.execute(this.#sql.purge));
+  }
+}

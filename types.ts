@@ -40,6 +40,7 @@ export type {
   RateLimitStore,
   RetryOptions,
   SendOptions,
+  SharedCaps,
   Stall,
   StallReason,
   StandardSchema,

@@ -26,7 +26,7 @@ import type {
 import type { BatchHandler } from "./api/batch_handler.ts";
 import type { Handler } from "./api/context.ts";
 import type { BabelQueueEvent } from "./api/events.ts";
-import { assertFair, assertKeySource } from "./api/flow_options.ts";
+import { assertFair, assertKeySource, assertShareable } from "./api/flow_options.ts";
 import type { Health } from "./api/health.ts";
 import type { ClientInternals } from "./api/internals.ts";
 import { type MessageDefinition, queueOf } from "./api/message.ts";
@@ -104,6 +104,7 @@ export class BabelQueue implements AsyncDisposable {
     const resolved = resolveOptions(options);
     assertKeySource(resolved, transport);
     assertFair(resolved, transport, Boolean(resolved.companion));
+    assertShareable(resolved, Boolean(resolved.companion));
     this.transport = transport;
     this.#parts = createClientParts(transport, resolved);
     this.#lifecycle = new Lifecycle(this.#parts);

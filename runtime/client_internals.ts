@@ -43,7 +43,10 @@ export function createInternals(parts: ClientParts, registration: Registration):
     backOff: (ms, signal) => connection.backOff(ms, signal),
     deadLetterQueueOf: (name) => deadLetterQueueOf(name, transport.policy, options),
     emit: parts.emit,
-    assertPushable: () => assertPushable(options),
+    assertPushable(): void {
+      assertPushable(options);
+      pool.assertSharesRates(options);
+    },
     consumeFrom: (source, consumeOptions) => pool.consumeFrom(source, consumeOptions),
     endIfWaiting: (name) => pool.endIfWaiting(name),
     sendEncoded: publisher.sendEncoded.bind(publisher),

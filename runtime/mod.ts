@@ -14,6 +14,7 @@ export type {
   KeyedMessage,
   KeyOf,
   RateLimitOptions,
+  SharedCaps,
 } from "./api/flow_options.ts";
 export { RateLimitError } from "./api/rate_limit_error.ts";
 export type { RateLimitGrant, RateLimitRequest, RateLimitStore } from "./api/rate_limit_store.ts";

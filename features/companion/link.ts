@@ -9,6 +9,7 @@
  *   for the queues that have no worker.
  * - `Scheduler` runs recurring schedules, whose messages are called _ticks_.
  * - `Presence` reports the workers' status, and applies operators' pauses.
+ * - `StoredPermits` holds a worker's part of the caps that all workers share.
  * - `Lines` and `Intake` serve fair queues, whose stored backlog is called a _line_.
  *
  * @module
@@ -43,6 +44,8 @@ import type { Line } from "./fair/line.ts";
 import { Lines } from "./fair/lines.ts";
 import { isLineCursor, lineAgeMsOf, linePages } from "./fair/line_reader.ts";
 import { LateSchedules } from "./ticks/late_schedules.ts";
+import { StoredPermits } from "./limits/permit_holder.ts";
+import { sharedRateLimits } from "./limits/rate_limits.ts";
 import { Names } from "./store/names.ts";
 import { canBrokerDelayPublish } from "./timers/broker_delays.ts";
 import { Presence } from "./workers/presence.ts";
@@ -89,6 +92,7 @@ export class Link implements CompanionLink {
   readonly waitingPolicyOf: CompanionLink["waitingPolicyOf"];
   readonly asHandlerOf: CompanionLink["asHandlerOf"] = asHandlerOf;
   readonly lateSchedules: CompanionLink["lateSchedules"];
+  readonly rateLimits: CompanionLink["rateLimits"];
   readonly leavesProcess: boolean;
   readonly environment: DeploymentChecks;
   readonly scheduler: Scheduler;
@@ -154,6 +158,7 @@ export class Link implements CompanionLink {
     this.lateSchedules = (queue) => lateSchedules.of(queue);
     this.#lastRuns = new OverlapGuard(shared, host, names, () => this.writer.nextId());
     this.#presence = new Presence(calls, host, names, processName);
+    this.rateLimits = sharedRateLimits(store, names);
     this.decide = retries.decide.bind(retries);
     this.waitingPolicyOf = retries.waitingPolicyOf.bind(retries);
   }
@@ -230,6 +235,12 @@ export class Link implements CompanionLink {
     joined?.durations?.add(active, nowMs);
   }
 
+  permits(
+    ...[caps, onChange]: Parameters<CompanionLink["permits"]>
+  ): ReturnType<CompanionLink["permits"]> {
+    return new StoredPermits(this, caps, onChange);
+  }
+
   join(worker: CompanionWorker): void {
     const { queue } = worker.options;
     // Ignore a queue name that the transport refuses, because `subscribe` will report it.
@@ -246,11 +257,19 @@ export class Link implements CompanionLink {
     this.releaser.start();
   }
 
-  async leave(worker: CompanionWorker, remainingMs: number): Promise<void> {
+  async leave(
+    worker: CompanionWorker,
+    remainingMs: number,
+    permitsReturned?: Promise<void>,
+  ): Promise<void> {
     const hadJoined = this.#workers.delete(worker.options.queue);
     if (!hadJoined) return;
     this.#lines.leave(worker.options.queue);
-    const cleanup = Promise.all([this.releaser.left(), this.#presence.leave(worker)]);
+    const cleanup = Promise.all([
+      this.releaser.left(),
+      this.#presence.leave(worker),
+      permitsReturned,
+    ]);
     const maxWaitMs = this.calls.isDown ? 0 : 2 * CALL_TIMEOUT_MS;
     await sleep(this.host.clock, Math.max(MIN_LEAVE_MS, Math.min(remainingMs, maxWaitMs)), cleanup);
   }

@@ -129,7 +129,10 @@ export function withTransaction<
       let handlerRan = false;
       const runHandler = async (tx: SqlTransaction<Client>): Promise<void> => {
         handlerRan = true;
-        result = await handler(data, ctx, tx);
+        const call = handler(data, ctx, tx);
+        // An abort rolls the transaction back without waiting for the handler.
+        if (isWorkerContext(ctx)) ctx["~run"].permits?.holdDuring(call);
+        result = await call;
       };
       const work = (claim?: Claim): Promise<void> =>
         runInTransaction(

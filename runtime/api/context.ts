@@ -198,6 +198,7 @@ export interface ContextParts {
     checkKeys: KeyCheck | undefined;
     hasMark: boolean;
     unfinishedTransactions: number;
+    readonly permits?: { holdDuring(call: unknown): void } | undefined;
     outermostMiddleware: object | undefined;
     untimed<T>(work: Promise<T>): Promise<T>;
     readonly hasRateLimit: boolean;

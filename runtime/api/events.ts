@@ -76,7 +76,9 @@ export type StallReason =
   | "blocked"
   /** A rate limit is reached, or another process has paused it through the shared store. */
   | "rateLimit"
-  /** The store of a shared rate limit is failing. */
+  /** Other workers use all permits of a cap in `concurrency.shared`. */
+  | "sharedConcurrency"
+  /** The store of a shared rate limit or cap is failing. */
   | "rateLimitStore"
   /** A dependency of a plugin or a handler is failing. */
   | "dependency"

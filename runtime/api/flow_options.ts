@@ -44,21 +44,52 @@ export interface KeyedMessage {
  */
 export type KeyOf = (message: KeyedMessage) => unknown;
 
-/** Divides a queue's concurrency among keys, such as tenants. Set `fair`, `perKey` or both. */
+/** Caps on the handlers that run in all workers together. Set `max`, `perKey` or both. */
+export interface SharedCaps {
+  /**
+   * Maximum number of concurrent handlers in all workers.
+   *
+   * @default {no limit}
+   */
+  readonly max?: number;
+  /**
+   * Maximum number of concurrent handlers for one key, in all workers. It promises no order.
+   *
+   * @default {no limit}
+   */
+  readonly perKey?: number;
+  /**
+   * Caps with the same name count together, even across queues.
+   *
+   * @default {the name of the queue}
+   */
+  readonly name?: string;
+}
+
+/**
+ * Divides a queue's concurrency among keys, such as tenants, or caps it across workers. Set at least
+ * one of `perKey`, `fair` and `shared`.
+ */
 export interface ConcurrencyOptions {
   /**
-   * Maximum number of concurrent handlers for each queue.
+   * Maximum number of concurrent handlers for each queue, in this client.
    *
-   * @default {10 times perKey, or 10}
+   * @default {shared.max, or 10 times shared.perKey or perKey, or 10}
    */
   readonly max?: number;
   /**
    * Maximum number of concurrent handlers for one key. With 1, a key's messages run in the order of
    * their arrival.
    *
-   * @default {no limit; required without fair}
+   * @default {shared.perKey + 1, or no limit}
    */
   readonly perKey?: number;
+  /**
+   * Caps that hold across all workers. They require a companion.
+   *
+   * @default {every limit applies to this client only}
+   */
+  readonly shared?: SharedCaps;
   /**
    * Serves the keys in rotation, so that the others do not wait for one key's whole backlog. It
    * requires a companion, into which the worker moves the backlog. A key's messages are then
@@ -98,10 +129,16 @@ export interface RateLimitOptions {
    */
   readonly key?: KeyOf;
   /**
-   * Shares the limit between processes, for example through `redisRateLimitStore`. Without it,
-   * each process has its own limit, so three processes start up to three times `max`.
+   * Shares the limit between all workers, through the companion. Otherwise each client has its own
+   * limit, so three processes start up to three times `max`.
    *
-   * @default {the limit applies to this client only}
+   * @default {false}
+   */
+  readonly shared?: boolean;
+  /**
+   * Shares the limit through a store other than the companion, such as `redisRateLimitStore`.
+   *
+   * @default {none}
    */
   readonly store?: RateLimitStore;
   /**
@@ -153,15 +190,14 @@ export interface CircuitBreakerOptions {
 export interface FlowOptions {
   /**
    * Maximum number of concurrent handlers for each queue, or an object that also sets a maximum for
-   * each key. The limit applies to each client separately. Above 1, messages can finish out of
-   * order.
+   * each key, or for all workers together. Above 1, messages can finish out of order.
    *
    * @default {1}
    */
   readonly concurrency?: number | ConcurrencyOptions;
   /**
    * Limits how many messages start in a period, as in `{ max: 10, perMs: 1_000 }`. With a list, all
-   * of its limits apply. Without a `store`, a limit applies to each client separately.
+   * of its limits apply. Unless it is `shared`, a limit applies to each client separately.
    *
    * @default {no limit}
    */
@@ -175,10 +211,11 @@ export interface FlowOptions {
   readonly circuitBreaker?: boolean | CircuitBreakerOptions;
 }
 
-/** The normalised flow options. An undefined `byKey` or `breaker` turns that feature off. */
+/** The normalised flow options. An undefined `byKey`, `shared` or `breaker` turns that feature off. */
 export interface Flow {
   readonly concurrency: number;
-  readonly byKey: Omit<ConcurrencyOptions, "max"> | undefined;
+  readonly byKey: Omit<ConcurrencyOptions, "max" | "shared"> | undefined;
+  readonly shared: SharedCaps | undefined;
   readonly rateLimits: readonly RateLimitOptions[];
   readonly breaker: CircuitBreakerOptions | undefined;
 }
@@ -187,6 +224,7 @@ export interface Flow {
 export const DEFAULT_FLOW: Flow = {
   concurrency: 1,
   byKey: undefined,
+  shared: undefined,
   rateLimits: [],
   breaker: undefined,
 };
@@ -210,6 +248,7 @@ export function resolveFlow(
   return {
     concurrency: base.concurrency,
     byKey: base.byKey,
+    shared: base.shared,
     rateLimits: base.rateLimits,
     breaker: base.breaker,
     ...(concurrency !== undefined && parseConcurrency(concurrency)),
@@ -271,8 +310,26 @@ export function obstacleToFairness(
   return `${subject} delivers messages in order, but a fair queue would reorder them`;
 }
 
-/** Throws if `concurrency.fair` is set, which cannot work in a webhook or on Lambda. */
-export function assertPushable({ byKey }: Flow): void {
+/** Throws if a limit is `shared`, but there is no companion to share it through. */
+export function assertShareable({ shared, rateLimits }: Flow, hasCompanion: boolean): void {
+  if (hasCompanion || !(shared || rateLimits.some((limit) => limit.shared))) return;
+  throw new BabelQueueError(
+    "invalid_option",
+    `Cannot set option '${shared ? "concurrency" : "rateLimit"}.shared': workers share a limit ` +
+      "through a store, and none is configured; set the option 'companion'",
+  );
+}
+
+/** Throws if `concurrency` has a setting that cannot work in a webhook or on Lambda. */
+export function assertPushable({ byKey, shared }: Flow): void {
+  if (shared) {
+    throw new BabelQueueError(
+      "invalid_option",
+      "Cannot set option 'concurrency.shared': a webhook or Lambda cannot keep its sender waiting " +
+        "for a permit. Limit the sender's concurrency, and remove the option from the client. If " +
+        "a worker needs the option, pass it to run() instead",
+    );
+  }
   if (!byKey?.fair) return;
   throwFairnessError(
     "a webhook or Lambda only receives pushed messages, so it cannot fetch the messages that a " +
@@ -299,11 +356,18 @@ function parseConcurrency(option: number | ConcurrencyOptions): Partial<Flow> {
     key: callable,
     lookAhead: integer(0),
     fair: flag,
+    shared(): void {},
   };
-  const { max, ...byKey } = checkOptions(option, checks, "concurrency.");
+  const { max, shared: sharedOption, ...byKey } = checkOptions(option, checks, "concurrency.");
+  const shared = sharedOption === undefined ? undefined : parseSharedCaps(sharedOption);
   const { perKey = 1, fair } = byKey;
-  // `checkOptions` skips unset options, but `perKey` is required unless `fair` is given.
-  if (fair === undefined) checks.perKey("concurrency.perKey", byKey.perKey);
+  const isOnlyTotal = shared && shared.perKey === undefined &&
+    Object.values(byKey).every((value) => value === undefined);
+  if (isOnlyTotal) return { concurrency: max ?? shared.max!, byKey: undefined, shared };
+  // `checkOptions` skips unset options, but the keys must have a use.
+  if (fair === undefined && shared?.perKey === undefined) {
+    checks.perKey("concurrency.perKey", byKey.perKey);
+  }
   if (max !== undefined && perKey > max) {
     refuseOption("concurrency.perKey", perKey, `at most 'max', which is ${max}`);
   }
@@ -312,8 +376,28 @@ function parseConcurrency(option: number | ConcurrencyOptions): Partial<Flow> {
       "'perKey: 1' runs each key's messages in order, but a fair queue would reorder them",
     );
   }
-  // Without `max`, leave room for ten keys to run at their full limit.
-  return { concurrency: max ?? 10 * perKey, byKey };
+  // Without a maximum, leave room for ten keys to run at their full limit.
+  const concurrency = max ?? shared?.max ?? 10 * (shared?.perKey ?? perKey);
+  if (shared?.perKey === undefined) return { concurrency, byKey, shared };
+  // One more than the cap, so that a key's next message is waiting when its permit becomes free.
+  return { concurrency, byKey: { ...byKey, perKey: byKey.perKey ?? shared.perKey + 1 }, shared };
+}
+
+function parseSharedCaps(option: SharedCaps): SharedCaps {
+  const expected = "an object with 'max', 'perKey' or both";
+  if (typeof option !== "object" || option === null) {
+    refuseOption("concurrency.shared", option, expected);
+  }
+  const checks = { max: integer(1), perKey: integer(1), name: plainName };
+  const shared = checkOptions(option, checks, "concurrency.shared.");
+  const { max, perKey } = shared;
+  if (max === undefined && perKey === undefined) {
+    refuseOption("concurrency.shared", option, expected);
+  }
+  if (max !== undefined && perKey !== undefined && perKey > max) {
+    refuseOption("concurrency.shared.perKey", perKey, `at most 'shared.max', which is ${max}`);
+  }
+  return shared;
 }
 
 function parseRateLimits(
@@ -324,7 +408,14 @@ function parseRateLimits(
       refuseOption(name, value, "a rate limit store");
     }
   };
-  const checks = { max: integer(1), perMs: integer(1), key: callable, store, name: plainName };
+  const checks = {
+    max: integer(1),
+    perMs: integer(1),
+    key: callable,
+    shared: flag,
+    store,
+    name: plainName,
+  };
   const isList = Array.isArray(option);
   const limits = Array.from<RateLimitOptions>(isList ? option : [option]);
   return limits.map((uncheckedLimit, index) => {
@@ -333,10 +424,17 @@ function parseRateLimits(
     // `checkOptions` skips unset options, but these two are required.
     checks.max(`${prefix}max`, limit.max);
     checks.perMs(`${prefix}perMs`, limit.perMs);
+    if (limit.shared !== undefined && limit.store !== undefined) {
+      refuseOption(
+        `${prefix}shared`,
+        limit.shared,
+        "unset, because 'store' already shares the limit",
+      );
+    }
     // Two limits of one list must not share a counter. Keyed and unkeyed limits never do.
     const sharesCounter = (other: RateLimitOptions): boolean =>
       other.name === limit.name && other.perMs === limit.perMs && other.store === limit.store &&
-      !other.key === !limit.key;
+      !other.shared === !limit.shared && !other.key === !limit.key;
     if (limits.slice(0, index).some(sharesCounter)) {
       refuseOption(`${prefix}name`, limit.name, "unique among the limits with the same 'perMs'");
     }

@@ -19,6 +19,13 @@ export interface QueueHealth {
   readonly paused?: PauseReason;
   /** The cause and the start of a stall; absent until the stall has lasted `stallAfterMs`. */
   readonly stalled?: Stall;
+  /** The handlers and the waiting messages under `concurrency.shared`; absent without that option. */
+  readonly shared?: {
+    /** The number of handler calls in this worker. */
+    readonly running: number;
+    /** The number of messages in this worker that wait for a permit. */
+    readonly waiting: number;
+  };
   /**
    * The number of messages that the worker holds or has requested: those that can start now, plus
    * the prefetch.

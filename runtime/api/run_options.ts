@@ -19,6 +19,7 @@ import type { Transport } from "../../transports/kit/transport.ts";
 import {
   assertFair,
   assertKeySource,
+  assertShareable,
   type Flow,
   FLOW_CHECKS,
   type FlowOptions,
@@ -158,6 +159,7 @@ export function resolveRunOptions(
   const validated = checkOptions(options, RUN_CHECKS);
   const flow = resolveFlow(validated, clientOptions);
   assertKeySource(flow, transport);
+  assertShareable(flow, Boolean(clientOptions.companion));
   const waitMs = Math.max(clientOptions.pollTimeoutMs, MIN_POLL_TIMEOUT_MS);
   if (validated.queue !== undefined && validated.queues !== undefined) {
     throw new BabelQueueError(
@@ -194,6 +196,7 @@ export function resolveConsumeOptions(
   } = validated;
   const flow = resolveFlow(validated, clientOptions);
   assertKeySource(flow, transport);
+  assertShareable(flow, Boolean(clientOptions.companion));
   assertFair(flow, transport, Boolean(clientOptions.companion), [queue]);
   return [validated, { queue, flow, waitMs, untilEmpty: true, maxMessages }];
 }

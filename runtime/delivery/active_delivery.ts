@@ -5,8 +5,9 @@
  * ```text
  * State               Moves to
  * arrived             ready
- * ready               running, queued, rateLimited
+ * ready               running, queued, awaitingPermit, rateLimited
  * queued              ready
+ * awaitingPermit      ready
  * rateLimited         ready
  * running             finishing, awaitingDependency, awaitingStore, awaitingClaim, ready
  * finishing           awaitingWrite, awaitingDependency, awaitingStore, awaitingClaim, ready
@@ -42,6 +43,7 @@ import { type Examination, type MessageFacts, UNREAD } from "./examine.ts";
 import type { HandlerRoute } from "../api/router.ts";
 import type { LeaseKeeper } from "./lease.ts";
 import type { Suspicion } from "../isolation/verdict.ts";
+import type { RunPermits } from "./permit.ts";
 import type { Run } from "./run.ts";
 import { type ChargePoint, type Tally, type Wait, WAITS, type WaitState } from "./waits.ts";
 import type { Delivery, Subscription } from "../../transports/kit/transport.ts";
@@ -118,6 +120,8 @@ export class ActiveDelivery {
   // Written by the Backlog. RateLimits may also postpone `chargePoint`, and HandlerSlots resets it.
   /** When the next run is charged to the rate limits. It returns to `atStart` after the charge. */
   chargePoint: ChargePoint = "atStart";
+  /** The permits of shared caps that the delivery has for its next run, which takes them over. */
+  permits: RunPermits | undefined;
   /** The batch that the delivery is waiting in, until that batch starts. */
   batch: object | undefined;
   /** True while later deliveries of its key or ordering unit may run, although it is unsettled. */

@@ -24,6 +24,7 @@ import { ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
 import { BatchReservations, type HoldReservation } from "./batch_starts.ts";
 import { toDependencyError } from "./outage.ts";
+import type { RunPermits } from "./permit.ts";
 import type { BatchItem, BatchRoute } from "../api/batch_handler.ts";
 import { MessageContext } from "../api/context.ts";
 
@@ -34,7 +35,11 @@ const MIN_STRAGGLER_WAIT_MS = 1_000;
 export interface BatchMember {
   /** The member's pass through its plugins and handler. `reason` is set once that is aborted. */
   readonly run:
-    | { readonly reason?: Error | undefined; pauseTimeout(startsOver: true): () => void }
+    | {
+      readonly reason?: Error | undefined;
+      readonly permits?: RunPermits | undefined;
+      pauseTimeout(startsOver: true): () => void;
+    }
     | undefined;
 }
 
@@ -298,11 +303,14 @@ export class BatchCall {
         throw arrivals[0]!.member.run!.reason;
       }
       this.#reservations?.called(arrivals.map(({ member }) => member));
-      await this.#route.handler(items, {
+      const call = this.#route.handler(items, {
         get signal(): AbortSignal {
           return batchSignal ??= whenAllAborted(arrivals.map(({ ctx }) => ctx.signal));
         },
       });
+      // A member's run rejects at its timeout, while the handler goes on.
+      for (const { member } of arrivals) member.run!.permits?.holdDuring(call);
+      await call;
       return { errors };
     } catch (error) {
       return { errors, thrown: { error } };

@@ -23,11 +23,13 @@ import type {
   Transport,
 } from "../../transports/kit/transport.ts";
 import type { BabelQueueEvent } from "../api/events.ts";
+import type { SharedCaps } from "../api/flow_options.ts";
 import type { QueueHealth } from "../api/health.ts";
 import type { ClientInternals } from "../api/internals.ts";
 import type { MessageDefinition } from "../api/message.ts";
 import type { ScheduleOptions, ScheduleRule } from "../api/publish_options.ts";
 import type { Companion, ResolvedOptions } from "../api/options.ts";
+import type { RateLimitStore } from "../api/rate_limit_store.ts";
 import type { ConsumeResult, WorkerOptions } from "../api/run_options.ts";
 import type { ActiveDelivery } from "./active_delivery.ts";
 import type { Decision, Outcome } from "./decide.ts";
@@ -149,10 +151,18 @@ export interface CompanionLink {
   waitingPolicyOf(delivery: Delivery): SettlementPolicy | undefined;
   /** Subscribes a worker after its `join`. The subscription stores the timers from `decide`. */
   subscribe(queue: string, options: SubscribeOptions): Promise<Subscription>;
+  /** Creates a holder of permits, which calls `onChange` after each answer from the store. */
+  permits(caps: NamedCaps, onChange: () => void): PermitHolder;
+  /**
+   * Returns the store of the rate limits that are `shared`.
+   *
+   * @throws {BabelQueueError} `invalid_option` if the companion's store has none.
+   */
+  rateLimits(): RateLimitStore;
   /** Starts releasing the timers of a worker's queue, and reporting the worker's status. */
   join(worker: CompanionWorker): void;
-  /** Stops what `join` has started, within about `leftMs`. */
-  leave(worker: CompanionWorker, leftMs: number): Promise<void>;
+  /** Stops what `join` has started, and waits for `permitsReturned`, within about `leftMs`. */
+  leave(worker: CompanionWorker, leftMs: number, permitsReturned?: Promise<void>): Promise<void>;
   /** Adds a queue's timers to the broker's count. `isCheap` allows a faster, less exact count. */
   size(queue: string, size: QueueSize, isCheap?: boolean): Promise<QueueSize>;
   /**
@@ -173,6 +183,36 @@ export interface CompanionLink {
   ): AsyncIterable<Peeked>;
   /** Detaches from the store, at the latest when `signal` aborts. The last client closes it. */
   close(signal: AbortSignal): Promise<void>;
+}
+
+/** A message's key, or null for the cap on all handlers. */
+export type CapKey = string | null;
+
+/** The option `concurrency.shared`, with its default name applied. */
+export type NamedCaps = SharedCaps & { readonly name: string };
+
+/**
+ * The _permits_ that the companion has granted to one worker. A _cap_ limits the handlers of all
+ * workers together: either all of them, or those of one key. A worker gets some of a cap's permits,
+ * and passes them from one handler to the next. No method waits for the store.
+ */
+export interface PermitHolder {
+  /** The store's error, while it fails and the worker needs a permit. */
+  readonly failure: Error | undefined;
+  /** True if a message, here or in another worker, waits for a permit that is in use here. */
+  readonly holdsUpOthers: boolean;
+  /** Returns how many permits can be taken. It is negative while some are due to other workers. */
+  idle(key: CapKey): number;
+  /** Returns false if other workers may soon take this worker's permits for those of a dead one. */
+  isRenewed(key: CapKey): boolean;
+  /** Returns true if the store's last answer was that the worker cannot have all that it wants. */
+  isFull(key: CapKey): boolean;
+  /** Takes an idle permit, if there is one, and returns the function that gives it back. */
+  take(key: CapKey): (() => void) | undefined;
+  /** Announces how many messages wait for a permit of each cap. It replaces the last announcement. */
+  want(waiting: ReadonlyMap<CapKey, number>): void;
+  /** Returns every permit to the store as soon as it is idle. Resolves when the idle ones are back. */
+  close(): Promise<void>;
 }
 
 /** A schedule that has stopped ticking. */
@@ -218,4 +258,12 @@ export function companionSlot(
   // Avoid an unhandled rejection. Each call that needs the link reports the failure itself.
   slot.ready.catch(() => {});
   return slot;
+}
+
+/** Returns the companion's store of shared rate limits, which can be used before the link loads. */
+export function rateLimitStoreOf({ ready }: CompanionSlot): RateLimitStore {
+  return {
+    take: async (name, request) => await (await ready).rateLimits().take(name, request),
+    pause: async (name, forMs) => await (await ready).rateLimits().pause?.(name, forMs),
+  };
 }

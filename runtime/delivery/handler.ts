@@ -289,9 +289,11 @@ export function runHandler(
     // If the run was aborted, for example by a timeout, the message is already settled or lost.
     if (run.reason) throw run.reason;
     try {
-      await (batchCall
+      const call = batchCall
         ? batchCall.join(active, data, innerCtx, rereadPayload)
-        : (handler as Handler<unknown>)(data, innerCtx));
+        : (handler as Handler<unknown>)(data, innerCtx);
+      run.permits?.holdDuring(call);
+      await call;
     } finally {
       run.throwIfRerunRequested();
     }

@@ -13,6 +13,7 @@ import type { KeyCheck } from "../../internal/util/clear_keys.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
 import type { BeforeMark, SaveProgress } from "../api/context.ts";
 import type { BatchCall } from "./batch_call.ts";
+import type { RunPermits } from "./permit.ts";
 
 interface Timers {
   readonly clock: Clock;
@@ -33,6 +34,8 @@ export class Run {
    * handler changes its data and then throws, the message may run again alone with this payload.
    */
   plaintext: object | undefined;
+  /** The run's permits under the option `concurrency.shared`. */
+  permits: RunPermits | undefined;
   /** False once the run has freed its handler slot early. */
   hasSlot = true;
   /** True once the run has reached user middleware or the handler. Only set under a rate limit. */
@@ -176,6 +179,7 @@ export class Run {
 
   end(): void {
     this.hasEnded = true;
+    this.permits?.end();
     this.#timers.deadlines.remove(this.#timeout);
     // The timeout's closure would keep the parsed payload in memory until the message is settled.
     this.#timeout = undefined;

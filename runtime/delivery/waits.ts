@@ -21,9 +21,18 @@ export type RequeueCause = "shutdown" | "paused" | "surplus";
  * - `withSlot`: one of the worker's `concurrency` handler slots.
  * - `withoutSlot`, `delay`: nothing that another message needs. Each has its own maximum count, so
  *   that a thousand duplicates neither stop the worker nor take the room of retries.
+ * - `permit`: a position in the window, until its cap is known to be full. The local `perKey` then
+ *   bounds the deliveries of each key, and the handlers of all workers bound the full keys.
  * - `finishing`: whatever its run still holds.
  */
-export type Room = "ready" | "blocked" | "withSlot" | "withoutSlot" | "delay" | "finishing";
+export type Room =
+  | "ready"
+  | "blocked"
+  | "withSlot"
+  | "withoutSlot"
+  | "delay"
+  | "permit"
+  | "finishing";
 
 /**
  * When a run is charged to a rate limit: before any plugin, after the built-in plugins, or after
@@ -54,6 +63,7 @@ export interface Wait {
 export type WaitState =
   | "ready"
   | "queued"
+  | "awaitingPermit"
   | "rateLimited"
   | "awaitingGate"
   | "awaitingDependency"
@@ -81,6 +91,8 @@ export const WAITS: Readonly<Record<WaitState, Wait> & Partial<Record<string, Wa
   ready: row("backlog", "ready", ALWAYS, "atStart", "inFlight"),
   /** Waits for earlier deliveries of its partition, group, session or key. */
   queued: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "blocked"),
+  /** Waits for a permit of a cap that all workers share. */
+  awaitingPermit: row("backlog", "permit", ALWAYS, "atStart", "inFlight"),
   /** Waits for capacity under a rate limit, or for its key's pause to end. */
   rateLimited: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "rateLimit"),
   /** Waits for the queue's pause to end, after an HTTP 429 or a failed circuit breaker trial. */
@@ -148,6 +160,6 @@ export const MAX_DELAYED_LOCALLY = 10_000;
 export const MAX_WAITING_BYTES: number = 64 * 2 ** 20;
 
 /** Returns the bytes that count towards `MAX_WAITING_BYTES`. Prefetch has its own limit. */
-export function waitingBytes({ blocked, withoutSlot, delay }: Tally): number {
-  return blocked.bytes + withoutSlot.bytes + delay.bytes;
+export function waitingBytes({ blocked, withoutSlot, delay, permit }: Tally): number {
+  return blocked.bytes + withoutSlot.bytes + delay.bytes + permit.bytes;
 }

@@ -90,10 +90,11 @@ export class RateLimits {
     this.#env = env;
     options.forEach((limit, index) => {
       const counter = { limit, index, name: `${limit.name ?? queue}/${limit.perMs}` };
-      if (limit.store === undefined) {
+      const store = limit.shared ? env.companionStore : limit.store;
+      if (store === undefined) {
         this.#localCounters.push(counter);
       } else {
-        this.#sharedCounters.push({ ...counter, store: new SharedLimit(limit, limit.store, env) });
+        this.#sharedCounters.push({ ...counter, store: new SharedLimit(limit, store, env) });
       }
     });
     // Ask keyed limits first. They refuse more often, and a refusal wastes any earlier grant.

@@ -44,6 +44,8 @@ const MAX_REMEMBERED_NAMES = 10_000;
 /** What a shared limit needs from its queue's `Gate`. */
 export interface SharedLimitEnvironment {
   readonly clock: Clock;
+  /** The store of the limits that have the option `shared`. */
+  readonly companionStore?: RateLimitStore | undefined;
   random(): number;
   /** Returns a signal that is aborted when no worker waits for an answer any more. */
   noWorkersSignal(): AbortSignal;

@@ -106,6 +106,8 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     active.moveTo("running");
     this.#parts.gate.started(active);
     active.run = new Run(this.#env, active.run);
+    active.run.permits = active.permits;
+    active.permits = undefined;
     return active.run;
   }
 
@@ -237,6 +239,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     gate.noteSlotFreed(run);
     active.moveTo("finishing");
     run.hasSlot = false;
+    run.permits?.end();
     this.busy--;
     prefetch.recordRun(clock.elapsed() - run.startedAtMs);
     this.#env.wake();

@@ -20,7 +20,7 @@ export function buildSubscribeOptions(
   env: DeliveryEnvironment,
   concurrency: number,
 ): Omit<SubscribeOptions, "receiving" | "lost"> {
-  const { router, options, transport, queue, flow: { byKey, rateLimits, breaker } } = env;
+  const { router, options, transport, queue, flow: { byKey, shared, rateLimits, breaker } } = env;
   const batchSize = router.batchSize(queue);
   // If the policy throws for this queue's name, the error is reported when a dead letter is due.
   const deadLetterQueue = writesDeadLetters(env) &&
@@ -33,7 +33,8 @@ export function buildSubscribeOptions(
     ...(batchSize > 1 && { batchSize }),
     ...(byKey?.perKey === 1 && { ordersKeys: true }),
     ...(byKey?.fair && { fair: true }),
-    ...((byKey || breaker || rateLimits.length > 0 || batchSize > 1) && { mayWait: true }),
+    ...((byKey || shared || breaker || rateLimits.length > 0 || batchSize > 1) &&
+      { mayWait: true }),
     ...(env.mode.endsWithQueue && { untilEmpty: true }),
     // Every worker sets this. Unlike `ordersKeys`, it does not request ordering.
     keepsOrder: true,

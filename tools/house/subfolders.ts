@@ -23,6 +23,7 @@ const ROWS_BY_FOLDER: Readonly<Record<string, readonly (readonly string[])[]>> =
   ],
   "features/companion": [["store"], ["ticks"], ["timers"], ["workers"], ["sql"], [
     "fair",
+    "limits",
     "schedules",
   ]],
   "features/operations": [["model"], ["filter"], ["reading"], ["status"], ["changing"]],

@@ -30,6 +30,7 @@ const WORDING = {
   "read a fair queue": "read a fair queue",
   "read jobs": "read jobs",
   "read schedules": "read schedules",
+  "read shared caps": "read shared caps",
   "read the counts": "read the counts",
   "read the pauses": "read the pauses",
   "read timers": "read timers",
@@ -41,6 +42,7 @@ const WORDING = {
   "store a timer": "store a timer",
   "store jobs": "store jobs",
   "update a fair queue's totals": "update a fair queue's totals",
+  "write shared caps": "write shared caps",
 } as const;
 
 /** Identifies a kind of call. It is not shown to users. */

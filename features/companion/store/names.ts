@@ -44,6 +44,11 @@ export class Names {
     return `jobs ${this.scope}`;
   }
 
+  /** A pseudo-queue for the records of shared caps. */
+  get limits(): string {
+    return `limits ${this.scope}`;
+  }
+
   /** Returns a queue's full name, which identifies it in the store. */
   of(queue: string): string {
     const fullName = this.#support.fullNameOf?.(queue);

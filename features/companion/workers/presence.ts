@@ -188,7 +188,7 @@ export class Presence {
   #describeQueue(worker: CompanionWorker, entry: WorkerEntry): WorkerQueue {
     const { fullName, runs } = entry;
     const { clock, transport } = this.#host;
-    const { queue, state, paused, stalled } = worker.health();
+    const { queue, state, paused, stalled, shared } = worker.health();
     const { options: { flow: { concurrency, rateLimits } }, counts: { handled, failed } } = worker;
     const { hasStallLimit } = worker.client;
     if (rateLimits.length > 0 && worker.isLimited()) entry.limitedAtMs = clock.elapsed();
@@ -221,6 +221,7 @@ export class Presence {
       ...(paused && { paused }),
       ...(pauseLeftMs && { pausedUntilMs: Math.round(clock.now() + pauseLeftMs) }),
       ...(stalled && { stalled }),
+      ...(shared && { shared }),
       concurrency,
       runningCount: allRunning.length,
       running,

@@ -138,7 +138,8 @@ export interface RunningMessage {
 }
 
 /** The work of one process on one queue. */
-export interface WorkerQueue extends Pick<QueueHealth, "queue" | "state" | "paused" | "stalled"> {
+export interface WorkerQueue
+  extends Pick<QueueHealth, "queue" | "state" | "paused" | "stalled" | "shared"> {
   /** The queue's name in the store. */
   readonly fullName: string;
   /** The consumer group or subscription, with its topic. Absent if the broker has neither. */

@@ -1,0 +1,28 @@
+/**
+ * Gives the rate limits that are `shared` a store on the companion's connection.
+ *
+ * @module
+ */
+
+import { BabelQueueError } from "../../../core/errors.ts";
+import type { RateLimitStore } from "../../../runtime/api/rate_limit_store.ts";
+import type { Names } from "../store/names.ts";
+import type { CompanionStore } from "../store/store.ts";
+
+/** Implements `CompanionLink.rateLimits`. A limit counts apart for each broker and queue prefix. */
+export function sharedRateLimits(store: CompanionStore, { scope }: Names): () => RateLimitStore {
+  let limits: RateLimitStore | undefined;
+  const scoped: RateLimitStore = {
+    take: (name, request) => limits!.take(scope + name, request),
+    pause: async (name, forMs) => await limits!.pause?.(scope + name, forMs),
+  };
+  return () => {
+    limits ??= store.rateLimits?.();
+    if (limits) return scoped;
+    throw new BabelQueueError(
+      "invalid_option",
+      `Cannot set option 'rateLimit.shared': the companion's store (${store.name}) has no ` +
+        "rateLimits() method. Implement it, or give the limit a 'store' instead",
+    );
+  };
+}

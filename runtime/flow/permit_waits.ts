@@ -1,0 +1,279 @@
+/**
+ * Gets a worker's deliveries their _permits_ under the option `concurrency.shared`.
+ *
+ * - A key's permit comes before a handler slot. Until it has one, a delivery is `awaitingPermit`,
+ *   and others overtake it. With the permit it is _admitted_, and waits as `ready`.
+ * - A permit of the _total_ cap is taken together with the slot.
+ * - A _suspect_, a message that may have crashed a worker, takes both before it is admitted, so
+ *   that its isolation never waits for another worker.
+ *
+ * Other workers cannot use the permit of an admitted delivery. So only the oldest deliveries are
+ * admitted, hardly more than can start, and a permit is taken back if it is due to another worker.
+ *
+ * @module
+ */
+
+import type { Deadline } from "../../internal/util/deadlines.ts";
+import type { StallReason } from "../api/events.ts";
+import type { SharedCaps } from "../api/flow_options.ts";
+import type { ActiveDelivery } from "../delivery/active_delivery.ts";
+import type { CapKey, CompanionLink, PermitHolder } from "../delivery/companion_link.ts";
+import type { DeliveryEnvironment } from "../delivery/environment.ts";
+import { MAX_DEPENDENCY_WAIT_MS } from "../delivery/mode.ts";
+import { Permit, RunPermits } from "../delivery/permit.ts";
+
+/** What the permits need to know of their worker. */
+export interface PermitWaitsOwner {
+  freeSlots(): number;
+  busySlots(): number;
+  /** False while the gate is closed, or the deliveries that wait are about to be requeued. */
+  mayStart(): boolean;
+  /** The number of messages that the worker receives before a slot is free. */
+  prefetchCount(): number;
+  /** Called when the worker has had neither a permit nor a running handler for a long time. */
+  starved(): void;
+}
+
+/** What the permits need from the `Backlog`. */
+export interface PermitBacklog {
+  /** Returns the number of deliveries and batches that need only a slot and a total permit. */
+  readyCount(): number;
+  /** Returns the members of the batch that a delivery would join now. */
+  batchOf(active: ActiveDelivery): readonly ActiveDelivery[];
+  /** Lets a delivery that has its permits go on. */
+  admit(active: ActiveDelivery): void;
+  /** Takes an admitted delivery off the list in which it waits. */
+  withdraw(active: ActiveDelivery): void;
+}
+
+/** The permits of one worker's deliveries, until their handlers start. */
+export class PermitWaits {
+  /**
+   * The waiting deliveries whose cap is not known to be full. They count as about to start. The
+   * others take no room in the worker, which can therefore read past the keys at their caps.
+   */
+  expectedCount = 0;
+  /** Unset until the companion has loaded, which is before any message arrives. */
+  holder: PermitHolder | undefined;
+  readonly #env: DeliveryEnvironment;
+  readonly #caps: SharedCaps;
+  readonly #owner: PermitWaitsOwner;
+  readonly #backlog: PermitBacklog;
+  readonly #waiting: Set<ActiveDelivery> = new Set();
+  readonly #admitted: Set<ActiveDelivery> = new Set();
+  #starvationTimer: Deadline | undefined;
+
+  constructor(env: DeliveryEnvironment, owner: PermitWaitsOwner, backlog: PermitBacklog) {
+    this.#env = env;
+    this.#caps = env.flow.shared!;
+    this.#owner = owner;
+    this.#backlog = backlog;
+  }
+
+  /** True if ready deliveries cannot start, because the total cap is full. */
+  get isTotalFull(): boolean {
+    return this.holder?.isFull(null) === true && this.holder.idle(null) <= 0;
+  }
+
+  /** The counts for `health()`. */
+  get counts(): { readonly running: number; readonly waiting: number } {
+    const waitingForTotal = this.#lacksTotal ? this.#env.tally.ready.count : 0;
+    return { running: this.#owner.busySlots(), waiting: this.#waiting.size + waitingForTotal };
+  }
+
+  get #lacksTotal(): boolean {
+    return this.#caps.max !== undefined && (this.holder?.idle(null) ?? 0) <= 0;
+  }
+
+  /** True if no handler runs, and the store has refused a permit or is failing. */
+  get isStarved(): boolean {
+    const isRefused = this.#waiting.size > this.expectedCount || this.isTotalFull ||
+      this.holder?.failure !== undefined;
+    return isRefused && this.counts.waiting > 0 && this.#owner.busySlots() === 0;
+  }
+
+  /** True if a message, here or in another worker, waits for one of this worker's handlers. */
+  get holdsUpOthers(): boolean {
+    return this.#owner.busySlots() > 0 && this.holder?.holdsUpOthers === true;
+  }
+
+  /** The reason to report if nothing starts. */
+  get obstacle(): StallReason | undefined {
+    if (this.holdsUpOthers) return "blocked";
+    return this.counts.waiting > 0 ? "sharedConcurrency" : undefined;
+  }
+
+  open(link: CompanionLink): void {
+    const name = this.#caps.name ?? this.#env.queue;
+    this.holder = link.permits({ ...this.#caps, name }, this.#env.wake);
+  }
+
+  /** Returns true if a delivery has the permits that come before a slot. If not, it waits here. */
+  admitOrKeep(active: ActiveDelivery): boolean {
+    const key = this.#missingCap(active);
+    if (key === undefined || this.#shareWithBatch(active)) return true;
+    active.moveTo("awaitingPermit");
+    this.#waiting.add(active);
+    if (!this.holder?.isFull(key)) this.expectedCount++;
+    this.#env.wake();
+    return false;
+  }
+
+  /** Called when a delivery stops waiting without starting. Its permits go back. */
+  forget(active: ActiveDelivery): void {
+    this.#waiting.delete(active);
+    this.#admitted.delete(active);
+    active.permits?.end();
+    active.permits = undefined;
+  }
+
+  /** Returns true if these deliveries have a total permit, can take one, or need none. */
+  mayStart(members: readonly ActiveDelivery[]): boolean {
+    return members[0]!.permits?.total !== undefined || !this.#lacksTotal;
+  }
+
+  /** Takes the total permit for one handler call. `mayStart` must have just returned true. */
+  start(members: readonly ActiveDelivery[]): void {
+    for (const active of members) this.#admitted.delete(active);
+    if (this.#missingTotal(members[0]!)) {
+      const permit = this.#take(null)!;
+      for (const active of members) this.#permitsOf(active).total = permit.share();
+      permit.release();
+    }
+  }
+
+  /** Moves permits to the deliveries that should have them, and announces what is still missing. */
+  update(): void {
+    const { holder } = this;
+    if (holder === undefined) return;
+    const mayStart = this.#owner.mayStart();
+    for (const active of this.#admitted) {
+      if (!mayStart || this.#mustGiveUpPermits(active)) this.#takeBack(active);
+    }
+    const demand = new Map<CapKey, number>();
+    if (mayStart) this.#admitWaiting(demand);
+    this.expectedCount = 0;
+    for (const active of this.#waiting) {
+      if (!holder.isFull(this.#missingCap(active)!)) this.expectedCount++;
+    }
+    const readyCount = Math.min(this.#backlog.readyCount(), this.#owner.freeSlots());
+    if (mayStart && this.#caps.max !== undefined && readyCount > 0) {
+      demand.set(null, readyCount + (demand.get(null) ?? 0));
+    }
+    holder.want(demand);
+    this.#watchStarvation();
+  }
+
+  #mustGiveUpPermits({ placement, permits }: ActiveDelivery): boolean {
+    const holder = this.holder!;
+    if (!placement.suspect) return holder.idle(placement.key!) < 0;
+    // A suspect keeps its permits past the worker's turn, because isolating it can take longer.
+    return Boolean(permits?.key && !holder.isRenewed(placement.key!)) ||
+      Boolean(permits?.total && !holder.isRenewed(null));
+  }
+
+  #takeBack(active: ActiveDelivery): void {
+    this.#backlog.withdraw(active);
+    active.moveTo("awaitingPermit");
+    this.#waiting.add(active);
+  }
+
+  /** Admits the deliveries that can have their permits, and counts the others in `demand`. */
+  #admitWaiting(demand: Map<CapKey, number>): void {
+    if (this.#waiting.size === 0) return;
+    const maxSingles = Math.max(0, this.#owner.freeSlots()) +
+      Math.max(1, this.#owner.prefetchCount());
+    const singles = [...this.#admitted].filter(isSingle).sort(byArrival);
+    for (const active of [...this.#waiting].sort(byArrival)) {
+      // An older delivery displaces the youngest, or a busy key could keep it waiting forever.
+      const displaced = isSingle(active) && singles.length >= maxSingles
+        ? singles.at(-1)
+        : undefined;
+      if (displaced && displaced.arrival < active.arrival) continue;
+      const missingKey = this.#takeAll(active);
+      if (missingKey !== undefined) {
+        // The members of a batch need one permit between them.
+        const maxCount = active.placement.batchRoute ? 1 : maxSingles;
+        demand.set(missingKey, Math.min(maxCount, (demand.get(missingKey) ?? 0) + 1));
+        continue;
+      }
+      if (displaced) this.#takeBack(singles.pop()!);
+      if (isSingle(active)) singles.splice(singles.findLastIndex(isBefore(active)) + 1, 0, active);
+      this.#waiting.delete(active);
+      this.#admitted.add(active);
+      this.#backlog.admit(active);
+      this.#env.wake();
+    }
+  }
+
+  /** Takes the permits that come before a slot. Returns the cap that has none, if there is one. */
+  #takeAll(active: ActiveDelivery): CapKey | undefined {
+    if (this.#shareWithBatch(active)) return undefined;
+    for (let key = this.#missingCap(active); key !== undefined; key = this.#missingCap(active)) {
+      const permit = this.#take(key);
+      if (permit === undefined) return key;
+      this.#permitsOf(active)[key === null ? "total" : "key"] = permit;
+    }
+    return undefined;
+  }
+
+  /** Gives a batch's new member the permit that its key already has there, if any. */
+  #shareWithBatch(active: ActiveDelivery): boolean {
+    const { key, batchRoute } = active.placement;
+    const sibling = batchRoute &&
+      this.#backlog.batchOf(active).find(({ placement }) => placement.key === key);
+    const permit = sibling?.permits?.key?.share();
+    if (permit === undefined) return false;
+    this.#permitsOf(active).key = permit;
+    if (!this.#waiting.has(active)) this.#admitted.add(active);
+    return true;
+  }
+
+  /** Returns the next cap whose permit a delivery needs before it may wait for a slot. */
+  #missingCap(active: ActiveDelivery): CapKey | undefined {
+    const { key, suspect } = active.placement;
+    if (this.#caps.perKey !== undefined && key !== undefined && !active.permits?.key) return key;
+    return suspect && this.#missingTotal(active) ? null : undefined;
+  }
+
+  #missingTotal({ permits }: ActiveDelivery): boolean {
+    return this.#caps.max !== undefined && permits?.total === undefined;
+  }
+
+  #take(key: CapKey): Permit | undefined {
+    const giveBack = this.holder!.take(key);
+    return giveBack && new Permit(() => {
+      giveBack();
+      this.#env.wake();
+    });
+  }
+
+  #permitsOf(active: ActiveDelivery): RunPermits {
+    return active.permits ??= new RunPermits(this.#env.clock);
+  }
+
+  /** `consume()` must return, even if other workers keep the cap full. */
+  #watchStarvation(): void {
+    const { mode, deadlines } = this.#env;
+    if (!mode.endsWithQueue) return;
+    if (this.counts.waiting > 0 && this.#owner.busySlots() === 0) {
+      this.#starvationTimer ??= deadlines.add(MAX_DEPENDENCY_WAIT_MS, () => this.#owner.starved());
+      return;
+    }
+    deadlines.remove(this.#starvationTimer);
+    this.#starvationTimer = undefined;
+  }
+}
+
+/** Returns true for a delivery that needs a slot of its own in the ordinary way. */
+function isSingle({ placement }: ActiveDelivery): boolean {
+  return placement.batchRoute === undefined && !placement.suspect;
+}
+
+function byArrival(a: ActiveDelivery, b: ActiveDelivery): number {
+  return a.arrival - b.arrival;
+}
+
+function isBefore(active: ActiveDelivery): (other: ActiveDelivery) => boolean {
+  return (other) => other.arrival < active.arrival;
+}

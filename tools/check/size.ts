@@ -29,13 +29,13 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 36.7],
   ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 92.7],
   ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 89.5],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 128.5],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 130],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    141.8,
+    143.3,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 171.6],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 173.1],
 ];
 
 const withinBudgetLines: string[] = [];

@@ -24,7 +24,7 @@ import type { Column, Output, Part } from "../terminal/output.ts";
 import { isProblem } from "../text/problems.ts";
 import type { Session } from "../setup/session.ts";
 import { withCompanionHint } from "../text/companion_hint.ts";
-import { age, number, statusReason, workerState } from "../text/words.ts";
+import { age, number, permitsText, statusReason, workerState } from "../text/words.ts";
 import { chartLines } from "../terminal/work_chart.ts";
 
 const WORKER_COLUMNS: readonly Column<FoundWorker & { readonly isSilent?: boolean }>[] = [
@@ -38,6 +38,9 @@ const WORKER_COLUMNS: readonly Column<FoundWorker & { readonly isSilent?: boolea
   { title: "HANDLED", cell: ({ handled }) => number(handled), right: true },
   { title: "FAILED", cell: ({ failed }) => number(failed), right: true },
 ];
+
+/** Shown only for a queue whose workers have `concurrency.shared`. */
+const PERMITS_COLUMN: Column<FoundWorker> = { title: "PERMITS", cell: permitsText };
 
 const RUNNING_COLUMNS: readonly Column<RunningMessage & { readonly name: string }>[] = [
   { title: "RUNNING ID", cell: ({ messageId }) => messageId || "-", whole: true },
@@ -136,7 +139,9 @@ function printQueue(
   const { queue, pause, workers, silent = [], minutes } = work;
   const fallback = pause ? describePause(pause) : "unknown";
   out.line({ text: queue, style: "bold" }, "  ", ...status ? formatStatus(status) : [fallback]);
-  out.table(WORKER_COLUMNS, [...workers, ...silent.map((row) => ({ ...row, isSilent: true }))]);
+  const rows = [...workers, ...silent.map((row) => ({ ...row, isSilent: true }))];
+  const hasPermits = rows.some(({ shared }) => shared);
+  out.table(hasPermits ? [...WORKER_COLUMNS, PERMITS_COLUMN] : WORKER_COLUMNS, rows);
   const running = workers.flatMap(({ name, running }) => running.map((run) => ({ ...run, name })))
     .sort((a, b) => a.sinceMs - b.sinceMs).slice(0, maxRunningRows);
   out.table(RUNNING_COLUMNS, running);

@@ -58,9 +58,15 @@ export function due(atMs: number | null | undefined): string {
 /** Formats a worker's state and why it is paused or stalled, such as `paused (circuit open)`. */
 export function workerState({ state, paused, stalled }: FoundWorker): string {
   const reason = paused ?? stalled?.reason;
+  if (state === "working" && reason === "sharedConcurrency") return "limited";
   const name = stalled && state === "working" ? "stalled" : state;
   const text = reason === undefined || reason === "manual" ? name : `${name} (${reason})`;
   return text.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
+}
+
+/** Formats a worker's use of `concurrency.shared`, such as `2 running, 5 waiting`. */
+export function permitsText({ shared }: FoundWorker): string {
+  return shared ? `${number(shared.running)} running, ${number(shared.waiting)} waiting` : "-";
 }
 
 /** Returns the reason for a queue's status. For a pause after an HTTP 429, it adds the end time. */

@@ -71,18 +71,27 @@ function combineQueueHealth(
   const sums = Object.fromEntries(
     SUMMED_FIELDS.map((name) => [name, reports.reduce((sum, report) => sum + report[name], 0)]),
   );
-  const [oldestStall] = reports.flatMap(({ stalled }) => stalled ?? []).sort((a, b) =>
+  const stalls = reports.flatMap(({ stalled }) => stalled ?? []).sort((a, b) =>
     a.sinceMs - b.sinceMs
   );
+  // Alerts ignore a wait for permits, so it must not hide that the thread that holds them hangs.
+  const oldestStall = stalls.find(({ reason }) => reason !== "sharedConcurrency") ?? stalls[0];
   // If all threads are silent, any other reason that they last reported is out of date.
   const stall = oldestStall?.reason === "handlersBusy" ? oldestStall : silenceStall ?? oldestStall;
   const pauseReason = reports.find((report) => report.paused)?.paused;
   const pollTimes = reports.flatMap(({ lastPollAtMs }) => lastPollAtMs ?? []);
+  const permits = reports.flatMap(({ shared }) => shared ?? []);
   return {
     queue: reports[0]!.queue,
     state: STATE_PRECEDENCE.find((state) => reports.some((report) => report.state === state))!,
     ...(pauseReason && { paused: pauseReason }),
     ...(stall && { stalled: stall }),
+    ...(permits.length > 0 && {
+      shared: {
+        running: permits.reduce((sum, { running }) => sum + running, 0),
+        waiting: permits.reduce((sum, { waiting }) => sum + waiting, 0),
+      },
+    }),
     lastPollAtMs: pollTimes.length > 0 ? Math.max(...pollTimes) : null,
     lastError: reports.find(({ lastError }) => lastError)?.lastError ?? null,
     ...sums as Record<typeof SUMMED_FIELDS[number], number>,

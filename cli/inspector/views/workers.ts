@@ -10,7 +10,7 @@ import type { Pause } from "@bq/core/companion";
 import type { FoundWorker, QueueWork, Workforce } from "@bq/core/operations";
 import { html } from "hono/html";
 import { withCompanionHint } from "../../text/companion_hint.ts";
-import { workerState } from "../../text/words.ts";
+import { permitsText, workerState } from "../../text/words.ts";
 import type { Site } from "../site.ts";
 import {
   ago,
@@ -170,8 +170,9 @@ function workerRow(site: Site, worker: FoundWorker, isPaused: boolean, isSilent 
     : workerState(worker);
   // The CSS class colours the state's chip. `paused` holds a reason, and "manual" means a requested
   // pause, which is not a fault. A worker confirms its queue's pause by reporting that reason.
+  const isPlanned = paused === "manual" || stateText === "limited";
   const activeChipClass = state === "working" && !stalled ? "inFlight" : "warn";
-  const chipClass = isSilent ? "warn" : paused === "manual" ? "ready" : activeChipClass;
+  const chipClass = isSilent ? "warn" : isPlanned ? "ready" : activeChipClass;
   return html`
     <tr>
       <th scope="row">
@@ -186,6 +187,7 @@ function workerRow(site: Site, worker: FoundWorker, isPaused: boolean, isSilent 
       <td data-label="State">
         <span class="chip ${chipClass}">${displayText(stateText)}</span>
         ${isPaused && paused !== "manual" && html`<p class="quiet">pause not confirmed</p>`}
+        ${worker.shared && html`<p class="quiet">permits: ${permitsText(worker)}</p>`}
       </td>
       <td class="number" data-label="Running">${formatCount(runningCount)} of ${formatCount(
         concurrency,

@@ -32,7 +32,7 @@ export interface QueueStatus {
   readonly condition?: "failing" | "scheduleLate";
   /**
    * True if the state is intentional and not an outage: a pause by an operator or by the program
-   * itself, a `rateLimit`, or the backlog that these cause.
+   * itself, a `rateLimit`, a full cap in `concurrency.shared`, or the backlog that these cause.
    */
   readonly planned?: true;
   /** For a pause after HTTP 429: when the first paused worker resumes, in Unix milliseconds. */

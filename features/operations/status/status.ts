@@ -105,6 +105,15 @@ const RETRIES_WAITING_CURE =
   "Find out why the messages fail. With the option 'companion', retries wait outside the worker, " +
   "unless they must stay in order.";
 const RATE_LIMIT_CURE = "Raise the 'rateLimit' if you can, or wait.";
+const SHARED_CAP_CURE =
+  "Raise 'concurrency.shared' if you can, or wait. Use 'bq workers' to see which workers hold " +
+  "the permits.";
+
+/** The stalls that a configured limit causes, each with its cure. */
+const LIMIT_CURES: Readonly<Partial<Record<StallReason, string>>> = {
+  rateLimit: RATE_LIMIT_CURE,
+  sharedConcurrency: SHARED_CAP_CURE,
+};
 
 const LABELS: Readonly<Record<QueueState, string>> = {
   paused: "paused",
@@ -214,7 +223,7 @@ async function readFacts(
 function withStatus(facts: Facts): QueueWithStatus {
   const { counts, work, nowMs } = facts;
   const stall = detectStall(facts);
-  // A hang outranks a planned stall (a rate limit), but not an unplanned one.
+  // A hang outranks a planned stall (a rate limit or a shared cap), but not an unplanned one.
   const stallOrHang = stall && !stall.planned ? stall : detectHang(facts) ?? stall;
   const causes = [detectPause(facts), detectNoWorkers(facts), stallOrHang].flatMap((cause) =>
     cause ?? []
@@ -317,23 +326,21 @@ function detectStall({ work, nowMs }: Facts): QueueStatus | undefined {
     return reason !== undefined && reason !== "manual" && reason !== "batch";
   });
   if (!stalledWorkers?.length) return undefined;
-  const unplannedStalls = stalledWorkers.filter((worker) => worker.stalled!.reason !== "rateLimit");
+  const unplannedStalls = stalledWorkers.filter(({ stalled }) => !LIMIT_CURES[stalled!.reason]);
   const culprits = unplannedStalls.length > 0 ? unplannedStalls : stalledWorkers;
   const { reason, sinceMs } = culprits[0]!.stalled!;
   const share = `${culprits.length} of ${pluralize(work!.workers.length, "worker")}`;
-  const text = `Stalled for ${formatAge(nowMs - sinceMs)} in ${share} (${formatNames(culprits)}): ${
+  const details = `for ${formatAge(nowMs - sinceMs)} in ${share} (${formatNames(culprits)}): ${
     STALL_TEXTS[reason]
   }.`;
-  return unplannedStalls.length > 0
-    ? {
-      ...createStatus(
-        "stalled",
-        text,
-        reason === "retriesWaiting" ? RETRIES_WAITING_CURE : STALL_CURE,
-      ),
-      ...(reason === "retryAfter" && earliestPauseEnd(culprits)),
-    }
-    : { ...createStatus("stalled", text, RATE_LIMIT_CURE), planned: true };
+  const cure = LIMIT_CURES[reason] ??
+    (reason === "retriesWaiting" ? RETRIES_WAITING_CURE : STALL_CURE);
+  return {
+    ...createStatus("stalled", `Stalled ${details}`, cure),
+    ...(reason === "retryAfter" && earliestPauseEnd(culprits)),
+    ...(reason === "sharedConcurrency" && { label: "limited", reason: `Waiting ${details}` }),
+    ...(unplannedStalls.length === 0 && { planned: true }),
+  };
 }
 
 /**
@@ -450,7 +457,7 @@ function detectOverdueTimers({ overdueMs }: Facts): QueueStatus | undefined {
 
 /**
  * Detects that the first ready message has waited too long. The age limit is lower if the workers
- * are busy, unless a pause or a rate limit explains the wait.
+ * are busy, unless a pause or a limit explains the wait.
  */
 function detectBacklog(facts: Facts, causes: readonly QueueStatus[]): QueueStatus | undefined {
   if (isUnreadDeadLetterQueue(facts)) return undefined;
@@ -459,9 +466,8 @@ function detectBacklog(facts: Facts, causes: readonly QueueStatus[]): QueueStatu
   const live = work?.workers ?? [];
   const isLargeBacklog = ready >= Math.max(MIN_BACKLOG_SIZE, slotsOf(live));
   const isPaused = causes.some(({ state, planned }) => planned && state === "paused");
-  const isRateLimited = live.length > 0 && causes.every(({ planned }) => planned) &&
-    live.every((worker) => worker.recent.isLimited);
-  const isPlanned = isPaused || isRateLimited;
+  const limitCure = causes.every(({ planned }) => planned) ? cureOfReachedLimit(live) : undefined;
+  const isPlanned = isPaused || limitCure !== undefined;
   const isBusy = !isPlanned && live.length > 0 &&
     (isLargeBacklog || live.every((worker) => worker.runningCount >= worker.concurrency));
   const ageMs = oldestAgeMs ?? (isLargeBacklog ? sampledAgeMs(live) : null);
@@ -480,16 +486,31 @@ function detectBacklog(facts: Facts, causes: readonly QueueStatus[]): QueueStatu
     `${formatWaiting(ready)}, and the first is ${formatAge(ageMs)} old.`,
     isPaused
       ? "End the pause when you can."
-      : isRateLimited
-      ? RATE_LIMIT_CURE
+      : limitCure !== undefined
+      ? limitCure
       : causes.length > 0
       ? "Fix this queue's other problem first."
+      : live.some(({ shared }) => shared)
+      ? "Raise 'concurrency.shared' if the workers use all its permits. Otherwise add workers, or " +
+        "raise their concurrency."
       : isBusy || inFlight > 0
       ? "Add workers, or raise their concurrency."
       : "Check that a worker is consuming this queue. If so, add workers or raise their " +
         "concurrency.",
   );
   return isPlanned ? { ...status, planned: true } : status;
+}
+
+/** Returns the cure if a limit holds back the workers, so that more slots would not help. */
+function cureOfReachedLimit(live: readonly FoundWorker[]): string | undefined {
+  if (live.length === 0) return undefined;
+  if (live.every(({ recent }) => recent.isLimited)) return RATE_LIMIT_CURE;
+  // Workers take turns with the permits, so one of them may have every slot in use.
+  const lacksOnlyPermits = ({ shared, concurrency }: FoundWorker): boolean =>
+    shared!.waiting > 0 && shared!.running < concurrency;
+  return live.every(({ shared }) => shared) && live.some(lacksOnlyPermits)
+    ? SHARED_CAP_CURE
+    : undefined;
 }
 
 function detectLateSchedule({ late }: Facts, state: QueueState): QueueStatus | undefined {

@@ -90,6 +90,17 @@ test("one thread's backoff and another's pause show on their queue, although a t
   );
 });
 
+test("a queue adds up its threads' permits, and has none without a shared cap", () => {
+  const { shared } = combine([
+    reportWith({}, { shared: { running: 2, waiting: 1 } }),
+    reportWith({}, { shared: { running: 1, waiting: 4 } }),
+  ]).queues[0]!;
+
+  assert.deepEqual(shared, { running: 3, waiting: 5 });
+  assert.ok(!("shared" in combine([reportWith()]).queues[0]!));
+});
+
+const OLD_WAIT: Stall = { reason: "sharedConcurrency", sinceMs: 1_000 };
 const OLD_BLOCK: Stall = { reason: "blocked", sinceMs: 1_000 };
 const OLD_BUSY: Stall = { reason: "handlersBusy", sinceMs: 1_000 };
 const NEW_BUSY: Stall = { reason: "handlersBusy", sinceMs: 9_000 };
@@ -97,6 +108,12 @@ const NEW_BUSY: Stall = { reason: "handlersBusy", sinceMs: 9_000 };
 for (
   const { what, stalls, silence, expected } of [
     { what: "the oldest stall of its threads", stalls: [NEW_BUSY, OLD_BLOCK], expected: OLD_BLOCK },
+    { what: "a wait for permits", stalls: [OLD_WAIT], expected: OLD_WAIT },
+    {
+      what: "a thread that hangs, although another has waited longer for its permits",
+      stalls: [OLD_WAIT, NEW_BUSY],
+      expected: NEW_BUSY,
+    },
     {
       what: "its threads' silence instead of another reason that they last reported",
       stalls: [OLD_BLOCK],

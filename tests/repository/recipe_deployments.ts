@@ -128,15 +128,6 @@ export const DEPLOYMENTS: readonly Deployment[] = [
     },
   },
   {
-    name: "tenant cap",
-    code: `${PRELUDE}${recipe("One cap for a tenant")}
-      const locks = new pg.Pool({ connectionString: "postgres://app@db/shop", max: SLOTS });
-      await processes.runWorker(worker(transport, locks, work)).finally(() => locks.end());`,
-    hosts: ["node22"],
-    queues: ["default"],
-    send: (serial, { bq }) => bq.publish("urn:babel:shops:sync", { tenant: `${serial}` }),
-  },
-  {
     name: "schedule sweep",
     code: `${CLIENT}${SWEEP_RECIPE}
       import * as feature from "@bq/core/jobs";

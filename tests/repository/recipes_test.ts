@@ -45,35 +45,6 @@ await pool.end();
 `;
 
 /**
- * Three workers share one tenant's backlog of 400 messages. Its handlers finish only after every
- * worker has tried to take its locks and another tenant has run. The recipe's `CAP` is 2.
- */
-const TENANT_CAP_SCENARIO = `
-import { memory, MemoryStore } from "@bq/core";
-const store = new MemoryStore();
-const pools = [1, 2, 3].map(() => new pg.Pool({ connectionString: "postgres://app@db/shop", max: SLOTS }));
-const other = Promise.withResolvers<void>();
-let running = 0;
-let maxRunning = 0;
-let done = 0;
-const fleet = pools.map((pool) => worker(memory({ store }), pool, async (tenant) => {
-  if (tenant === "small") return other.resolve();
-  maxRunning = Math.max(maxRunning, ++running);
-  await other.promise;
-  running--;
-  done++;
-}));
-for (let n = 0; n < 400; n++) await fleet[0].publish("urn:babel:shops:sync", { tenant: "big" });
-const runs = fleet.map((bq) => bq.run());
-while (running < CAP || pools.some((pool) => pool.totalCount < CAP)) await sleep(10);
-await fleet[0].publish("urn:babel:shops:sync", { tenant: "small" });
-while (done < 400) await sleep(10);
-await Promise.all([...fleet.map((bq) => bq.close()), ...runs]);
-await Promise.all(pools.map((pool) => pool.end()));
-console.log(JSON.stringify({ maxRunning, done }));
-`;
-
-/**
  * The first sweep hangs between a publish and its update, as if it had been killed. The scheduled
  * sweeps then find that row again, an invalid rule, and a rule that changes during a sweep.
  */
@@ -122,16 +93,6 @@ test(
     assertPrints(CLIENT + recipe("Handle, write and publish") + TRANSACTION_SCENARIO, {
       invoices: [{ order_id: 1 }],
       published: 1,
-    }),
-  { ignore },
-);
-
-test(
-  "the tenant cap recipe enforces one cap across three workers, and does not block another tenant",
-  () =>
-    assertPrints(recipe("One cap for a tenant") + TENANT_CAP_SCENARIO, {
-      maxRunning: 2,
-      done: 400,
     }),
   { ignore },
 );
@@ -209,32 +170,21 @@ test("the schema change recipe keeps an old message's value if the new field has
   return assertPrints(program, ["ada"]);
 });
 
-for (
-  const { name, setup } of [
-    { name: "per-plan limit", setup: TRANSPORT + recipe("A different limit") },
-    {
-      name: "tenant cap",
-      setup: `${recipe("One cap for a tenant")}
-        const bq = worker(core.memory(), new pg.Pool(), () => {});`,
-    },
-  ]
-) {
-  test(`the ${name} recipe retries a failure, and keeps a rejected message`, () => {
-    // The namespace avoids a clash with the recipe's own imports.
-    const program = `
-      import * as core from "@bq/core";
-      ${setup}
-      bq.handle("urn:babel:test:reject", () => { throw new core.NonRetriableError("no"); });
-      bq.handle("urn:babel:test:fail", () => { throw new Error("not now"); });
-      await bq.publish("urn:babel:test:reject", { tenant: "ada" });
-      await bq.publish("urn:babel:test:fail", { tenant: "ada" });
-      const { retried } = await bq.consume({ waitMs: 0, maxMessages: 2 });
-      const { ready } = await bq.size("default.dlq");
-      console.log(JSON.stringify({ deadLetters: ready, retried }));
-      await bq.close();`;
-    return assertPrints(program, { deadLetters: 1, retried: 1 });
-  });
-}
+test("the per-plan limit recipe retries a failure, and keeps a rejected message", () => {
+  // The namespace avoids a clash with the recipe's own imports.
+  const program = `
+    import * as core from "@bq/core";
+    ${TRANSPORT}${recipe("A different limit")}
+    bq.handle("urn:babel:test:reject", () => { throw new core.NonRetriableError("no"); });
+    bq.handle("urn:babel:test:fail", () => { throw new Error("not now"); });
+    await bq.publish("urn:babel:test:reject", { tenant: "ada" });
+    await bq.publish("urn:babel:test:fail", { tenant: "ada" });
+    const { retried } = await bq.consume({ waitMs: 0, maxMessages: 2 });
+    const { ready } = await bq.size("default.dlq");
+    console.log(JSON.stringify({ deadLetters: ready, retried }));
+    await bq.close();`;
+  return assertPrints(program, { deadLetters: 1, retried: 1 });
+});
 
 test("the per-plan limit recipe delays only the tenant that is over its limit", () => {
   const program = `${TRANSPORT}${recipe("A different limit")}

@@ -69,6 +69,7 @@ const TABLES: Record<string, Defaults> = {
   retry: declared("RetryOptions"),
   deadLetter: declared("DeadLetterQueueOptions"),
   concurrency: declared("ConcurrencyOptions"),
+  "concurrency.shared": declared("SharedCaps"),
   rateLimit: declared("RateLimitOptions"),
   circuitBreaker: declared("CircuitBreakerOptions"),
   limits: declared("BodyLimits"),

@@ -57,6 +57,7 @@ test("the flow options have their documented defaults", () => {
   assert.deepEqual(DEFAULT_FLOW, {
     concurrency: 1,
     byKey: undefined,
+    shared: undefined,
     rateLimits: [],
     breaker: undefined,
   });

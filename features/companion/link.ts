@@ -158,7 +158,7 @@ export class Link implements CompanionLink {
     this.lateSchedules = (queue) => lateSchedules.of(queue);
     this.#lastRuns = new OverlapGuard(shared, host, names, () => this.writer.nextId());
     this.#presence = new Presence(calls, host, names, processName);
-    this.rateLimits = sharedRateLimits(store, names);
+    this.rateLimits = sharedRateLimits(store, names, host.clock);
     this.decide = retries.decide.bind(retries);
     this.waitingPolicyOf = retries.waitingPolicyOf.bind(retries);
   }
@@ -236,9 +236,9 @@ export class Link implements CompanionLink {
   }
 
   permits(
-    ...[caps, onChange]: Parameters<CompanionLink["permits"]>
+    ...[caps, onChange, random]: Parameters<CompanionLink["permits"]>
   ): ReturnType<CompanionLink["permits"]> {
-    return new StoredPermits(this, caps, onChange);
+    return new StoredPermits(this, caps, onChange, random);
   }
 
   join(worker: CompanionWorker): void {

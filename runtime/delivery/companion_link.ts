@@ -151,8 +151,12 @@ export interface CompanionLink {
   waitingPolicyOf(delivery: Delivery): SettlementPolicy | undefined;
   /** Subscribes a worker after its `join`. The subscription stores the timers from `decide`. */
   subscribe(queue: string, options: SubscribeOptions): Promise<Subscription>;
-  /** Creates a holder of permits, which calls `onChange` after each answer from the store. */
-  permits(caps: NamedCaps, onChange: () => void): PermitHolder;
+  /**
+   * Creates a holder of permits, which calls `onChange` after each answer from the store.
+   *
+   * @param random A number of at least 0 and below 1, for jitter.
+   */
+  permits(caps: NamedCaps, onChange: () => void, random: number): PermitHolder;
   /**
    * Returns the store of the rate limits that are `shared`.
    *

@@ -104,8 +104,9 @@ export class PermitWaits {
   }
 
   open(link: CompanionLink): void {
-    const name = this.#caps.name ?? this.#env.queue;
-    this.holder = link.permits({ ...this.#caps, name }, this.#env.wake);
+    const { queue, wake, options } = this.#env;
+    const name = this.#caps.name ?? queue;
+    this.holder = link.permits({ ...this.#caps, name }, wake, options.random());
   }
 
   /** Returns true if a delivery has the permits that come before a slot. If not, it waits here. */
@@ -181,7 +182,10 @@ export class PermitWaits {
   /** Admits the deliveries that can have their permits, and counts the others in `demand`. */
   #admitWaiting(demand: Map<CapKey, number>): void {
     if (this.#waiting.size === 0) return;
-    const maxSingles = Math.max(0, this.#owner.freeSlots()) +
+    const idleTotal = this.#caps.max === undefined || !this.holder!.isFull(null)
+      ? Infinity
+      : this.holder!.idle(null);
+    const maxSingles = Math.max(0, Math.min(this.#owner.freeSlots(), idleTotal)) +
       Math.max(1, this.#owner.prefetchCount());
     const singles = [...this.#admitted].filter(isSingle).sort(byArrival);
     for (const active of [...this.#waiting].sort(byArrival)) {

@@ -29,6 +29,9 @@ const MAX_CAPS_PER_SYNC = 500;
 
 const SWEEP_INTERVAL_MS = 5_000;
 
+/** Each worker shifts its reads by a random time, so that the workers do not write together. */
+const MAX_PHASE_MS = 1_000;
+
 /** The wait after a failure. It must be well below `NO_GAIN_MS`. */
 const RETRY_MS = 500;
 
@@ -51,7 +54,7 @@ export class StoredPermits implements PermitHolder {
   readonly #limits: NamedCaps;
   readonly #onChange: () => void;
   readonly #worker: string = uuid().replaceAll("-", "").slice(-16);
-  readonly #phaseMs: number = parseInt(this.#worker.slice(-2), 16);
+  readonly #phaseMs: number;
   #writeCount = 0;
   /** Every cap that the worker needs or sweeps, by id. */
   readonly #caps: Map<string, Cap> = new Map();
@@ -64,15 +67,18 @@ export class StoredPermits implements PermitHolder {
   #sweepAtMs: number;
   /** The loop's sleep, if it is sleeping. */
   #sleep: { readonly untilMs: number; readonly wakeUp: AbortController } | undefined;
-  /** Set by `close`, and resolved when the loop next has nothing to do. */
-  #closed: PromiseWithResolvers<void> | undefined;
+  #isClosed = false;
+  /** Resolved when the loop ends, or first has nothing to do after `close`. */
+  readonly #returned: PromiseWithResolvers<void> = Promise.withResolvers();
 
   /** Starts the loop, whose calls all run in the current async context. */
   constructor(
     parts: PermitHolderParts,
     limits: NamedCaps,
     onChange: () => void,
+    random: number,
   ) {
+    this.#phaseMs = Math.floor(random * MAX_PHASE_MS);
     this.#parts = parts;
     this.#limits = limits;
     this.#onChange = onChange;
@@ -114,13 +120,13 @@ export class StoredPermits implements PermitHolder {
     cap.inUse++;
     return () => {
       cap.inUse--;
-      if (this.#closed) cap.withdraw();
+      if (this.#isClosed) cap.withdraw();
       this.#wakeFor(cap);
     };
   }
 
   want(waiting: ReadonlyMap<CapKey, number>): void {
-    if (this.#closed) return;
+    if (this.#isClosed) return;
     const nowMs = this.#nowMs;
     for (const key of waiting.keys()) if (!this.#capsByKey.has(key)) this.#addCap(key);
     for (const [key, cap] of this.#capsByKey) {
@@ -130,10 +136,10 @@ export class StoredPermits implements PermitHolder {
   }
 
   close(): Promise<void> {
-    this.#closed ??= Promise.withResolvers();
+    this.#isClosed = true;
     for (const cap of this.#caps.values()) cap.withdraw();
     this.#sleep?.wakeUp.abort(null);
-    return this.#closed.promise;
+    return this.#returned.promise;
   }
 
   #addCap(key: CapKey): void {
@@ -158,7 +164,7 @@ export class StoredPermits implements PermitHolder {
     while (!this.#isFinished) {
       const nowMs = this.#nowMs;
       const dueCaps = [...this.#caps.values()].filter((cap) => cap.isDue(nowMs));
-      const mustSweep = this.#sweepAtMs <= nowMs && !this.#closed;
+      const mustSweep = this.#sweepAtMs <= nowMs && !this.#isClosed;
       if (nowMs < this.#retryAtMs || (dueCaps.length === 0 && !mustSweep)) {
         await this.#sleepUntilDue();
         continue;
@@ -171,25 +177,24 @@ export class StoredPermits implements PermitHolder {
       }
       this.#onChange();
     }
-    this.#closed?.resolve();
-    this.#closed ??= { ...Promise.withResolvers(), promise: Promise.resolve() };
+    this.#returned.resolve();
   }
 
   /** After `close`, the loop goes on renewing the permits of handlers that ignore their abort. */
   get #isFinished(): boolean {
     if (this.#parts.host.closing.aborted && this.#error) return true;
-    if (this.#closed === undefined || this.#someCap(({ inUse }) => inUse > 0)) return false;
+    if (!this.#isClosed || this.#someCap(({ inUse }) => inUse > 0)) return false;
     // If the store is failing, other workers remove the entries.
     return this.#error !== undefined || !this.#someCap((cap) => cap.dueAtMs === -Infinity);
   }
 
   async #sleepUntilDue(): Promise<void> {
-    let dueAtMs = this.#closed ? Infinity : this.#sweepAtMs;
+    let dueAtMs = this.#isClosed ? Infinity : this.#sweepAtMs;
     for (const cap of this.#caps.values()) dueAtMs = Math.min(dueAtMs, cap.dueAtMs);
     const untilMs = Math.max(dueAtMs, this.#retryAtMs);
     const wakeUp = new AbortController();
     this.#sleep = { untilMs, wakeUp };
-    this.#closed?.resolve();
+    if (this.#isClosed) this.#returned.resolve();
     const { clock } = this.#parts.host;
     await sleepInBackground(clock, Math.ceil(untilMs - this.#nowMs), wakeUp.signal);
     this.#sleep = undefined;

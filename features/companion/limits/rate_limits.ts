@@ -4,20 +4,25 @@
  * @module
  */
 
+import type { Clock } from "../../../core/clock.ts";
 import { BabelQueueError } from "../../../core/errors.ts";
 import type { RateLimitStore } from "../../../runtime/api/rate_limit_store.ts";
 import type { Names } from "../store/names.ts";
 import type { CompanionStore } from "../store/store.ts";
 
 /** Implements `CompanionLink.rateLimits`. A limit counts apart for each broker and queue prefix. */
-export function sharedRateLimits(store: CompanionStore, { scope }: Names): () => RateLimitStore {
+export function sharedRateLimits(
+  store: CompanionStore,
+  { scope }: Names,
+  clock: Clock,
+): () => RateLimitStore {
   let limits: RateLimitStore | undefined;
   const scoped: RateLimitStore = {
     take: (name, request) => limits!.take(scope + name, request),
     pause: async (name, forMs) => await limits!.pause?.(scope + name, forMs),
   };
   return () => {
-    limits ??= store.rateLimits?.();
+    limits ??= store.rateLimits?.(clock);
     if (limits) return scoped;
     throw new BabelQueueError(
       "invalid_option",

@@ -1,0 +1,321 @@
+/**
+ * Tests the option `concurrency.shared` in a fleet on a fake clock (`features/companion/limits/`,
+ * `runtime/flow/permit_waits.ts` and `runtime/delivery/permit.ts`). The store is 2 ms away.
+ *
+ * @module
+ * @level unit
+ * @portable long
+ */
+
+import assert from "node:assert/strict";
+import { BabelQueue, type BabelQueueOptions, memory } from "@bq/core";
+import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
+import { Jobs } from "@bq/core/jobs";
+import { drain, fakeClock } from "@bq/core/testing";
+import { receiveMessages } from "@bq/core/webhook";
+import { advanceUntilSettled } from "../../fixtures/client.ts";
+import { test } from "../../fixtures/harness.ts";
+import { key, keyPeakOf, meanOf, peakOf, URN, withFleet } from "./fleet_fixture.ts";
+
+const ONE_AT_A_TIME = { concurrency: { shared: { max: 1 } } };
+
+for (const max of [1, 10]) {
+  test(`three workers use a busy cap of ${max} to 90 %, evenly, with at most 30 calls a second`, () =>
+    withFleet(async (fleet) => {
+      for (let n = 0; n < 3; n++) fleet.start({ concurrency: { shared: { max } } });
+      await fleet.publish(70 * max, () => ({ ms: 200 }));
+      await fleet.clock.advance(2_000);
+      const callsBefore = fleet.capCalls;
+      await fleet.clock.advance(10_000);
+
+      const used = meanOf(fleet.runs, 2_000, 12_000) / max;
+      const callsPerSecond = (fleet.capCalls - callsBefore) / 10;
+      const shares = [0, 1, 2].map((n) =>
+        fleet.runs.filter(({ worker }) => worker === n).length / fleet.runs.length
+      );
+      assert.equal(peakOf(fleet.runs), max);
+      assert.ok(used >= 0.9, `${used} of the cap was used`);
+      assert.ok(callsPerSecond <= 30, `${callsPerSecond} calls a second`);
+      assert.ok(Math.min(...shares) >= 0.2, `the workers' shares were ${shares}`);
+    }));
+}
+
+test("a key at its cap takes no slot and no attempt, so other keys run meanwhile", () =>
+  withFleet(async (fleet) => {
+    const concurrency = { max: 2, key, shared: { perKey: 1 } };
+    for (let n = 0; n < 3; n++) fleet.start({ concurrency, maxAttempts: 1 });
+    await fleet.publish(9, (n) => ({ key: "busy", ms: n === 0 ? 10_000 : 100 }));
+    await fleet.clock.advance(2_000);
+    await fleet.publish(20, (n) => ({ key: `other-${n}`, ms: 1_000 }));
+    await fleet.clock.advance(20_000);
+    assert.equal(fleet.runs.length, 29);
+    assert.equal(keyPeakOf(fleet.runs), 1);
+    assert.equal(peakOf(fleet.runs), 6);
+    assert.equal(await fleet.records(), 0);
+  }));
+
+test("a key with a backlog does not keep an older message of another key from the only slot", () =>
+  withFleet(async (fleet) => {
+    fleet.start({ concurrency: { max: 1, key, shared: { perKey: 5 } }, prefetch: 10 });
+    await fleet.publish(50, (n) => ({ key: n === 3 ? "rare" : "busy", ms: 500 }));
+    await fleet.clock.advance(3_000);
+    assert.equal(fleet.runs.findIndex((run) => run.key === "rare"), 3);
+  }));
+
+test("while workers disagree on a cap, the lowest applies", () =>
+  withFleet(async (fleet) => {
+    for (const max of [6, 2]) fleet.start({ concurrency: { max: 6, shared: { max } } });
+    await fleet.publish(200, () => ({ ms: 200 }));
+    await fleet.clock.advance(6_000);
+    assert.equal(peakOf(fleet.runs, 2_000), 2);
+  }));
+
+test("caps with the same name count together across queues, and others count apart", () =>
+  withFleet(async (fleet) => {
+    const named = { shared: { name: "ocr", max: 1 } };
+    for (const queue of ["a", "b"]) fleet.start({ queue, concurrency: named });
+    for (const queue of ["c", "d"]) fleet.start({ queue, ...ONE_AT_A_TIME });
+    for (const queue of "abcd") await fleet.publish(10, () => ({ ms: 200 }), queue);
+    await fleet.clock.advance(6_000);
+    assert.equal(fleet.runs.length, 40);
+    assert.equal(peakOf(fleet.runs.filter(({ queue }) => queue < "c")), 1);
+    assert.equal(peakOf(fleet.runs), 3);
+  }));
+
+test("a batch takes one total permit, and one for each distinct key", () =>
+  withFleet(async (fleet) => {
+    const sizes: number[] = [];
+    for (let n = 0; n < 2; n++) {
+      const concurrency = { max: 4, key, perKey: 4, shared: { max: 1, perKey: 1 } };
+      const { bq, work } = fleet.member({ concurrency });
+      void bq.handleBatch(URN, (items) => {
+        sizes.push(items.length);
+        return work(items[0]!.data);
+      }, { maxSize: 8 }).run();
+    }
+    await fleet.publish(64, (n) => ({ key: `customer-${n % 2}`, ms: 200 }));
+    await fleet.clock.advance(10_000);
+    assert.equal(sizes.reduce((sum, size) => sum + size), 64);
+    assert.equal(Math.max(...sizes), 8);
+    assert.equal(peakOf(fleet.runs), 1);
+  }));
+
+for (const [end, maxWaitMs] of [["is killed", 20_000], ["stops", 500]] as const) {
+  test(`when a worker ${end}, its permit is in use again within ${maxWaitMs} ms`, () =>
+    withFleet(async (fleet) => {
+      const first = fleet.start(ONE_AT_A_TIME);
+      await fleet.publish(1, () => ({ ms: 5_000 }));
+      await fleet.clock.advance(100);
+      fleet.start(ONE_AT_A_TIME);
+      await fleet.publish(1, () => ({ ms: 100 }));
+      await fleet.clock.advance(3_000);
+      if (end === "stops") void first.bq.close();
+      else first.kill();
+      await fleet.clock.advance(25_000);
+      const waitMs = fleet.runs[1]!.fromMs - fleet.runs[0]!.toMs;
+      assert.ok(waitMs >= 0 && waitMs <= maxWaitMs, `the permit was idle for ${waitMs} ms`);
+    }));
+}
+
+test("an idle worker sweeps the records of a dead one", () =>
+  withFleet(async (fleet) => {
+    const options = { concurrency: { key, shared: { perKey: 1 } } };
+    const victim = fleet.start(options);
+    await fleet.publish(5, (n) => ({ key: `customer-${n}`, ms: 60_000 }));
+    await fleet.clock.advance(100);
+    victim.kill();
+    fleet.start({ ...options, queue: "other" });
+    await fleet.clock.advance(29_000);
+    assert.equal(await fleet.records(), 5);
+    await fleet.clock.advance(11_000);
+    assert.equal(await fleet.records(), 0);
+  }));
+
+test("the cap holds through an outage of 22 s, even if the store comes back empty", () =>
+  withFleet(async (fleet) => {
+    const options = { concurrency: { shared: { max: 2 } }, stallAfterMs: 3_000 };
+    fleet.start(options);
+    await fleet.publish(2, () => ({ ms: 35_000 }));
+    await fleet.clock.advance(100);
+    const { bq, seen } = fleet.start(options);
+    await fleet.publish(10, () => ({ ms: 200 }));
+    await fleet.clock.advance(1_000);
+
+    const { network } = fleet;
+    fleet.network = () => Promise.reject(new Error("connection refused"));
+    await fleet.clock.advance(22_000);
+    assert.deepEqual(seen.of("stalled").map(({ reason }) => reason), ["rateLimitStore"]);
+    assert.match(bq.health().reasons.join(), /cannot get permits.*connection refused/);
+
+    fleet.store = new MemoryCompanionStore();
+    fleet.network = network;
+    await fleet.clock.advance(20_000);
+    assert.equal(fleet.runs.length, 12);
+    assert.equal(peakOf(fleet.runs), 2);
+    assert.equal(bq.health().ok, true);
+  }));
+
+test("an unreadable record holds up its cap for 15 s, and is then replaced", () =>
+  withFleet(async (fleet) => {
+    fleet.start(ONE_AT_A_TIME);
+    await fleet.publish(1, () => ({ ms: 1_000 }));
+    await fleet.clock.advance(100);
+    const [record] = await fleet.store.list("limits memory:", { max: 1 });
+    await fleet.store.put([{ ...record!, version: "other", data: new Uint8Array([0xff]) }]);
+    await fleet.clock.advance(2_000);
+    await fleet.publish(1, () => ({ ms: 100 }));
+    await fleet.clock.advance(12_000);
+    assert.equal(fleet.runs.length, 1);
+    await fleet.clock.advance(4_000);
+    assert.equal(fleet.runs.length, 2);
+    assert.equal(await fleet.records(), 0);
+  }));
+
+for (const kind of ["handler", "job", "batch"]) {
+  test(`a ${kind} that outlasts its timeout keeps its permit, for at most a minute`, () =>
+    withFleet(async (fleet) => {
+      const { bq, work } = fleet.member({
+        ...ONE_AT_A_TIME,
+        handlerTimeoutMs: 1_000,
+        maxAttempts: 1,
+      });
+      if (kind === "job") new Jobs(bq).handle(URN, (data) => work(data));
+      else if (kind === "handler") bq.handle(URN, work);
+      else bq.handleBatch(URN, (items) => work(items[0]!.data), { maxSize: 1 });
+      void bq.run();
+      await fleet.publish(3, (n) => ({ ms: [20_000, 100_000, 100][n]! }));
+      await fleet.clock.advance(130_000);
+      // The second handler times out at 21 s.
+      assert.deepEqual(fleet.runs.map(({ fromMs }) => Math.round(fromMs / 1_000)), [0, 20, 81]);
+    }));
+}
+
+test("a full cap is the stall 'sharedConcurrency' for a waiting worker, and 'blocked' for its holder", () =>
+  withFleet(async (fleet) => {
+    const options = {
+      concurrency: { max: 2, shared: { name: "ocr", max: 1 } },
+      stallAfterMs: 5_000,
+    };
+    const holder = fleet.start({ ...options, queue: "first" });
+    const waiter = fleet.start(options);
+    await fleet.publish(1, () => ({ ms: 20_000 }), "first");
+    await fleet.clock.advance(100);
+    await fleet.publish(2, () => ({ ms: 100 }));
+    await fleet.clock.advance(10_000);
+    const [holderStalls, waiterStalls] = [holder, waiter].map(({ seen }) =>
+      seen.of("stalled").map(({ level, reason }) => `${level} ${reason}`)
+    );
+    assert.deepEqual(holderStalls, ["warn blocked"]);
+    assert.deepEqual(waiterStalls, ["info sharedConcurrency"]);
+    assert.deepEqual(holder.bq.health().queues[0]!.shared, { running: 1, waiting: 0 });
+    assert.deepEqual(waiter.bq.health().queues[0]!.shared, { running: 0, waiting: 2 });
+    assert.equal(waiter.bq.health().ok, true);
+  }));
+
+test("consume() returns after 30 s without a permit, and requeues its messages", () =>
+  withFleet(async (fleet) => {
+    const concurrency = { max: 5, shared: { name: "ocr", max: 1 } };
+    fleet.start({ concurrency, queue: "first" });
+    await fleet.publish(1, () => ({ ms: 40_000 }), "first");
+    await fleet.clock.advance(100);
+    await fleet.publish(3, () => ({ ms: 100 }));
+    const { bq, work } = fleet.member({ concurrency });
+    let result;
+    void bq.handle(URN, work).consume({ waitMs: 0 }).then((counts) => result = counts);
+    await fleet.clock.advance(29_000);
+    assert.equal(result, undefined);
+    await fleet.clock.advance(2_000);
+    assert.partialDeepStrictEqual(result, { handled: 0, returned: 3 });
+  }));
+
+test("drain() handles every message under shared caps, while the fake clock stands still", async () => {
+  const concurrency = { key, shared: { max: 3, perKey: 2 } };
+  const clock = fakeClock();
+  const bq = new BabelQueue(memory(), { clock, companion: true, concurrency }).handle(
+    URN,
+    () => {},
+  );
+  for (let n = 0; n < 20; n++) await bq.publish(URN, { key: n % 3 });
+  assert.equal((await drain(bq)).handled, 20);
+  await bq.close();
+});
+
+test("workers without the option make no call for a cap", () =>
+  withFleet(async (fleet) => {
+    const methods = new Set<string>();
+    fleet.network = ({ method, apply }) => (methods.add(method), apply());
+    fleet.start({ concurrency: { max: 4, perKey: 2, key } });
+    await fleet.publish(20, () => ({ key: "one", ms: 100 }));
+    await fleet.clock.advance(20_000);
+    assert.equal(fleet.runs.length, 20);
+    assert.deepEqual(["find", "swap", "list"].filter((method) => methods.has(method)), []);
+  }));
+
+const store = { take: () => Promise.resolve({ taken: 0, left: 0, waitMs: 1 }) };
+const RATE = { max: 1, perMs: 1, shared: true };
+
+const MISTAKES: readonly { what: string; options: object; error: RegExp }[] = [
+  {
+    what: "a cap without a companion",
+    options: { ...ONE_AT_A_TIME, companion: false },
+    error: /'concurrency.shared'.*set the option 'companion'/,
+  },
+  {
+    what: "a rate without a companion",
+    options: { rateLimit: RATE, companion: false },
+    error: /'rateLimit.shared'.*set the option 'companion'/,
+  },
+  {
+    what: "a rate with a store too",
+    options: { rateLimit: { ...RATE, store } },
+    error: /'store' already shares/,
+  },
+  {
+    what: "'shared: true' as a cap",
+    options: { concurrency: { max: 5, shared: true } },
+    error: /an object with 'max', 'perKey' or both/,
+  },
+  {
+    what: "a cap with only a name",
+    options: { concurrency: { shared: { name: "ocr" } } },
+    error: /an object with 'max', 'perKey' or both/,
+  },
+  {
+    what: "a cap of 0",
+    options: { concurrency: { shared: { max: 0 } } },
+    error: /'concurrency.shared.max'/,
+  },
+  {
+    what: "a key's cap above the total",
+    options: { concurrency: { key, shared: { max: 1, perKey: 2 } } },
+    error: /at most 'shared.max'/,
+  },
+  {
+    what: "a key that nothing uses",
+    options: { concurrency: { key, shared: { max: 1 } } },
+    error: /'concurrency.perKey'/,
+  },
+];
+
+for (const { what, options, error } of MISTAKES) {
+  test(`the client refuses ${what}`, () => {
+    assert.throws(
+      () => new BabelQueue(memory(), { companion: true, ...options as BabelQueueOptions }),
+      { code: "invalid_option", message: error },
+    );
+  });
+}
+
+test("a pushed message is refused under a shared cap", async () => {
+  const bq = new BabelQueue(memory(), { companion: true, ...ONE_AT_A_TIME });
+  await assert.rejects(receiveMessages(bq, []), /'concurrency.shared'.*webhook or Lambda/);
+  await bq.close();
+});
+
+test("run() refuses a shared rate limit if a custom store has no rateLimits()", async () => {
+  const customStore = Object.assign(new MemoryCompanionStore(), { rateLimits: undefined });
+  const clock = fakeClock();
+  const bq = new BabelQueue(memory(), { clock, companion: defineCompanion(customStore as never) });
+  await assert.rejects(bq.handle(URN, () => {}).run({ rateLimit: RATE }), /has no rateLimits\(\)/);
+  await advanceUntilSettled(bq.close(), clock);
+});

@@ -185,8 +185,9 @@ export class Cap {
       this.#turnSinceMs = usable === 0 ? Infinity : Math.min(this.#turnSinceMs, nowMs);
       const isOverdue = dueAtMsOf(entries) <= unixMs;
       this.isDone = wanted === 0 && !this.isNeeded && !isOverdue;
-      const hasMoreDemand = this.#wanted > wanted && !this.isFull;
-      if (hasMoreDemand) return;
+      // If the demand has changed during the write, the cap stays due.
+      const wantedNow = Math.max(this.#wanted, this.inUse);
+      if (wantedNow < wanted || (wantedNow > wanted && !this.isFull)) return;
       this.#syncAtMs = wanted === 0 ? nowMs + RENEW_MS : this.#nextSyncAtMs(entries, own, context);
     };
     return { entries: written, confirm };

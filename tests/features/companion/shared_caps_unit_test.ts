@@ -117,6 +117,22 @@ for (const [end, maxWaitMs] of [["is killed", 20_000], ["stops", 500]] as const)
     }));
 }
 
+test("a worker that stops during a write leaves no record", () =>
+  withFleet(async (fleet) => {
+    const { bq } = fleet.start(ONE_AT_A_TIME);
+    fleet.network = async ({ method, apply }) => {
+      if (method === "swap") {
+        void bq.close();
+        await fleet.clock.sleep(50);
+      }
+      return await apply();
+    };
+    await fleet.publish(1, () => ({ ms: 100 }));
+    await fleet.clock.advance(1_000);
+    assert.equal(bq.health().state, "closed");
+    assert.equal(await fleet.records(), 0);
+  }));
+
 test("an idle worker sweeps the records of a dead one", () =>
   withFleet(async (fleet) => {
     const options = { concurrency: { key, shared: { perKey: 1 } } };

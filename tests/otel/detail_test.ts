@@ -259,13 +259,14 @@ test("a lease that expires while its handler runs is counted in lease_lost", asy
       onEvent: () => {},
     });
     bq.use(otel());
-    // This wrapper omits lease extension, so the 50 ms lease expires during the handler.
+    // This wrapper never extends a lease, so the 50 ms lease expires during the handler.
     bq.use({
       name: "no extension",
       subscription: (inner) => ({
         maxConcurrentReceives: inner.maxConcurrentReceives,
         receive: (max, waitMs) => inner.receive(max, waitMs),
         settle: (batch) => inner.settle(batch),
+        extend: () => new Promise<never>(() => {}),
         close: (options) => inner.close(options),
       }),
     });

@@ -22,6 +22,7 @@ import { runJobsTrial } from "./jobs.ts";
 import { assertSurvivesOutage } from "./no_options.ts";
 import { type LedgerBroker, runTrial } from "./play.ts";
 import { SET_UP_BY_NAME } from "./setups.ts";
+import { runSharedCapsTrial } from "./shared_caps.ts";
 import {
   companionTrialsOf,
   SET_UPS,
@@ -89,6 +90,13 @@ export async function ledgerTests(
       { ignore, timeoutMs: TIMEOUT_MS, sanitize: false },
     );
   }
+  // In a Kafka partition, a message that waits for a permit would block those of other tenants.
+  const capsSetUp = name === "kafka" ? "kafka key" : setUp;
+  test(
+    `three clients keep to their shared caps, and run each message once: ${capsSetUp}`,
+    () => runSharedCapsTrial(capsSetUp, broker()),
+    { ignore, timeoutMs: TIMEOUT_MS, sanitize: false },
+  );
   const companionTrials = {
     "jobs reach the right final states": runJobsTrial,
     ...(SET_UP_BY_NAME[setUp].order !== "key" && { "a fair queue loses nothing": runFairTrial }),

@@ -13,8 +13,9 @@ import {
 /** Each state's next states. `isAllowed` adds `gone` and, by the order of the rows, `deciding`. */
 export const MOVES: Readonly<Record<ActiveDeliveryState, readonly ActiveDeliveryState[]>> = {
   arrived: ["ready"],
-  ready: ["running", "queued", "rateLimited"],
+  ready: ["running", "queued", "awaitingPermit", "rateLimited"],
   queued: ["ready"],
+  awaitingPermit: ["ready"],
   rateLimited: ["ready"],
   running: ["finishing", "awaitingDependency", "awaitingStore", "awaitingClaim", "ready"],
   finishing: ["awaitingWrite", "awaitingDependency", "awaitingStore", "awaitingClaim", "ready"],

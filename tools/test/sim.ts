@@ -7,8 +7,8 @@
  * - `--failures 50` stops after that many failed histories, instead of after the first.
  * - `--flow` adds pauses, circuit breakers, rate limits, keys and batches to the workers.
  * - `--features` combines the features that affect a delivery: jobs, claims, limits and failing
- *   stores. Unless `--from` is given, a fifth of these histories have a fair queue, and three in
- *   ten use the default `retry.baseMs` and `deadLetter`.
+ *   stores. Unless `--from` is given, a fifth of these histories have a fair queue, a tenth have
+ *   a shared cap, and three in ten use the default `retry.baseMs` and `deadLetter`.
  *
  * @module
  */

@@ -11,15 +11,19 @@ import { BabelQueue, type BabelQueueEvent, type BabelQueueOptions } from "@bq/co
 import { defineCompanion } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
 import { describeEvent } from "../../../runtime/api/events.ts";
+import type { SharedCaps } from "../../../runtime/api/flow_options.ts";
 import { planShutdown } from "../../../runtime/worker/shutdown.ts";
 import { ProcessClock } from "../time.ts";
 import { type DeliveryRecord, LEASE_MS } from "./broker.ts";
 import { addHandlers } from "./handlers.ts";
 import { transportOf } from "./transport.ts";
-import { QUEUE, type World } from "./world.ts";
+import { type HandlerCall, QUEUE, type World } from "./world.ts";
 
 /** The time after which a killed worker's claims in the stores have expired. */
 const CLAIMS_EXPIRE_MS = 35_000;
+
+/** The time within which a dead worker's permits of shared caps are in use again. */
+const PERMITS_EXPIRE_MS = 20_000;
 
 export class Client {
   readonly name: string;
@@ -32,6 +36,10 @@ export class Client {
   readonly isFair: boolean;
   /** The unsettled deliveries, keyed by their `headers` object. */
   readonly held: Map<object, DeliveryRecord> = new Map();
+  /** Its option `concurrency.shared`. */
+  readonly shared: SharedCaps | undefined;
+  /** The handler calls in progress, even if they were aborted. */
+  readonly calls: Set<HandlerCall> = new Set();
   /** The number of handler and hook calls in progress. */
   busy = 0;
   /** False once the process has been killed or has finished stopping. */
@@ -59,6 +67,7 @@ export class Client {
     const { fairShare = 0 } = settings;
     // `fairShare` is the probability that a client is fair. If it is above 0, the first worker is.
     this.isFair = fairShare > 0 && (world.workers.length === 0 || chance.hits(fairShare));
+    this.shared = settings.shared;
     this.bq = new BabelQueue(createTransport(world, this), {
       ...settings.options,
       ...this.#buildFlowOptions(),
@@ -129,6 +138,11 @@ export class Client {
     this.clock.freeze();
     for (const taken of this.held.values()) if (taken.isRunning) taken.work.running--;
     this.held.clear();
+    // A handler that outlives the shutdown keeps its permits, which then have to expire.
+    if (this.shared && this.calls.size > 0) {
+      this.#world.excuseWaitsUntil(this.#world.time.nowMs + PERMITS_EXPIRE_MS);
+    }
+    this.calls.clear();
     for (const consumer of broker.consumers) {
       if (consumer.client === this) broker.release(consumer, LEASE_MS);
     }
@@ -153,10 +167,10 @@ export class Client {
     const { concurrency: max, perKey, limits } = this.#world.settings;
     const key = ({ data }: { readonly data: Record<string, unknown> }): unknown => data.tenant;
     const store = this.#world.stores.limitsOf(this);
+    const { shared } = this;
+    const byKey = (perKey || this.isFair) && { key, ...perKey, ...(this.isFair && { fair: true }) };
     return {
-      concurrency: perKey || this.isFair
-        ? { max, key, ...perKey, ...(this.isFair && { fair: true }) }
-        : max,
+      concurrency: byKey || shared ? { max, ...byKey, ...(shared && { shared }) } : max,
       rateLimit: limits.map(({ isKeyed, isShared, ...limit }) => ({
         ...limit,
         ...(isKeyed && { key }),

@@ -9,6 +9,7 @@
  * @module
  */
 
+import { addCapChange, addCutOff, addKeyCap, addOverruns, addTotalCap } from "./caps.ts";
 import { Client } from "./client.ts";
 import {
   addCancelable,
@@ -173,6 +174,8 @@ export const FEATURES: readonly Feature[] = [
   },
   { name: "capped tenants", share: 0.3, needs: ["fleet"], add: capTenants },
   { name: "429 of a tenant", share: 0.3, needs: ["fleet"], add: (world) => add429(world, true) },
+  { name: "key cap", share: 0, needs: ["shared cap"], add: addKeyCap },
+  { name: "total cap", share: 0, needs: ["shared cap"], add: addTotalCap },
   {
     name: "prefetch",
     share: 0.2,
@@ -228,6 +231,9 @@ export const FEATURES: readonly Feature[] = [
   { name: "rollback", share: 0.2, needs: ["fair"], add: (world) => addDeploy(world, true) },
   { name: "line outage", share: 0.6, needs: ["fair"], add: addLineOutage },
   { name: "interruption", share: 0.5, needs: ["fair"], add: addInterruption },
+  { name: "cap change", share: 0.3, needs: ["shared cap"], add: addCapChange },
+  { name: "cut off", share: 0.3, needs: ["shared cap"], add: addCutOff },
+  { name: "overruns", share: 0.5, needs: ["shared cap"], add: addOverruns },
 ];
 
 /**
@@ -253,6 +259,13 @@ const FLEET_COMBINATIONS: readonly (readonly string[])[] = [
   ["unequal tenants", "hanging tenants", "capped tenants"],
 ];
 
+/** Every history with a shared cap gets one of these sets. */
+const CAP_COMBINATIONS: readonly (readonly string[])[] = [
+  ["total cap"],
+  ["key cap"],
+  ["total cap", "key cap"],
+];
+
 /** Draws the messages and the features of a history. */
 export function drawFeatures(world: World): void {
   const { chance } = world;
@@ -275,7 +288,12 @@ export function drawFeatures(world: World): void {
 }
 
 /** Returns the features that a history gets regardless of their `share`. */
-function drawRequiredFeatures({ chance, isFair, isFleet }: World): readonly string[] {
+function drawRequiredFeatures(world: World): readonly string[] {
+  const { chance, isFair, isFleet } = world;
+  if (world.has("shared cap")) {
+    const others = isFair ? ["fair"] : chance.hits(0.5) ? chance.pick(COMBINATIONS) : [];
+    return ["companion", ...chance.pick(CAP_COMBINATIONS), ...others];
+  }
   if (isFleet) return ["fair", "companion", "fleet", ...chance.pick(FLEET_COMBINATIONS)];
   if (isFair) return ["fair", "companion"];
   return chance.hits(0.5) ? chance.pick(COMBINATIONS) : [];

@@ -1,6 +1,6 @@
 /**
  * Tests `runtime/` and `features/` together, by simulating combinations of features on fixed seeds.
- * `fair_test.ts` covers the features that need a fair queue.
+ * `fair_test.ts` covers the features that need a fair queue, and `caps_test.ts` the shared caps.
  *
  * A _history_ is the run of one seed, and its `seen` labels record what occurred in it. A _rule_ is
  * an invariant that the simulation checks (see `history.ts`). If a history breaks one,
@@ -17,9 +17,9 @@ import { test } from "../../fixtures/harness.ts";
 import { simulate } from "../history.ts";
 import { expectGreen } from "../report.ts";
 import { BROKERS, TIERLESS_BROKERS } from "./brokers.ts";
-import { isFairFeature, isFleetFeature, SEEDS, SHORT_SEEDS } from "./extent.ts";
+import { isCapFeature, isFairFeature, isFleetFeature, SEEDS, SHORT_SEEDS } from "./extent.ts";
 import { FEATURES } from "./features.ts";
-import { DEFAULTS_OFFSET, FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
+import { DEFAULTS_OFFSET, FIRST_CAPPED_SEED, FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
 
 const SEEDS_PER_TEST = 1_000;
 
@@ -65,6 +65,7 @@ const REPLAYED_SEEDS = [
   FIRST_FAIR_SEED,
   FIRST_FAIR_SEED + 1,
   FIRST_FLEET_SEED,
+  FIRST_CAPPED_SEED,
 ];
 
 for (const seed of REPLAYED_SEEDS) {
@@ -83,11 +84,15 @@ for (const seed of REPLAYED_SEEDS) {
 }
 
 test(
-  "the short run's seeds cover every wait state, every broker and every feature that needs no fair queue",
+  "the short run's seeds cover every wait state, every broker and every feature that needs no fair queue or shared cap",
   async () => {
     const unreached = new Set([
-      ...Object.keys(WAITS).map((state) => `state ${state}`),
-      ...FEATURES.filter((feature) => !isFairFeature(feature) && !isFleetFeature(feature))
+      ...Object.keys(WAITS).filter((state) => state !== "awaitingPermit").map((state) =>
+        `state ${state}`
+      ),
+      ...FEATURES.filter((feature) =>
+        !isFairFeature(feature) && !isFleetFeature(feature) && !isCapFeature(feature)
+      )
         .map(({ name }) => `feature ${name}`),
       ...[...BROKERS, ...TIERLESS_BROKERS].map(({ name }) => `broker ${name}`),
       ...["done", "failed", "cancelled"].map((state) => `job ${state}`),

@@ -134,6 +134,10 @@ class UserCode {
       world.notifyRules((rule) => rule.handlerBegins?.(taken));
       setRunning(taken, true);
     }
+    const tenants = new Set(heldItems.map(({ taken }) => taken.work.tenant));
+    const call = { tenants, beganAtMs: time.nowMs };
+    client.calls.add(call);
+    world.notifyRules((rule) => rule.callBegins?.(client, call));
     if (heldItems.some(({ taken }) => taken.work.crashesWorker)) {
       crash(world, client);
       // The process is dead, so the handler never finishes.
@@ -150,6 +154,14 @@ class UserCode {
     if (sleepMs > 0) await client.clock.sleep(sleepMs, signal);
     client.busy--;
     for (const { taken } of heldItems) setRunning(taken, false);
+    const overrunMs = Math.max(0, ...heldItems.map(({ taken }) => taken.work.overrunMs));
+    if (signal.aborted && overrunMs > 0) {
+      log.seen.add("handler outlives its abort");
+      client.busy++;
+      await client.clock.sleep(overrunMs);
+      client.busy--;
+    }
+    client.calls.delete(call);
     signal.throwIfAborted();
     for (const { taken, fail } of heldItems) {
       const error = this.#takeNextError(taken.work);

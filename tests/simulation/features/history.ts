@@ -27,6 +27,7 @@ import { drawFeatures } from "./features.ts";
 import { eraseJobs } from "./erasure.ts";
 import { restartJobs } from "./restarts.ts";
 import { retryFailedJobs } from "./retries.ts";
+import { Caps } from "./rules/caps.ts";
 import { FinalStates } from "./rules/final_states.ts";
 import { Line } from "./rules/line.ts";
 import { Memory } from "./rules/memory.ts";
@@ -38,7 +39,7 @@ import { Turns } from "./rules/turns.ts";
 import type { Work } from "./work.ts";
 import { World } from "./world.ts";
 
-const RULES = [Repeats, Starts, Memory, Progress, FinalStates, SignsOfLife];
+const RULES = [Repeats, Starts, Memory, Progress, FinalStates, SignsOfLife, Caps];
 const FAIR_RULES = [...RULES, Line, Turns];
 
 /** The interval between calls to each rule's `checkPeriodically`, its periodic check. */
@@ -87,7 +88,9 @@ async function play(world: World): Promise<void> {
   let isDrained = false;
   const checkPeriodically = async (): Promise<void> => {
     world.notifyRules((rule) => rule.checkPeriodically?.());
-    const hasTimers = await world.stores.hasTimers();
+    // The records of shared caps must go too, even those that a killed worker has left.
+    const hasTimers = await world.stores.hasTimers() ||
+      (world.has("shared cap") && await world.stores.hasCapRecords());
     isDrained = !hasTimers && world.pendingActions === 0 && broker.items.size === 0 &&
       !works.some(isUnfinished);
     if (!isDrained) time.schedule(CHECK_INTERVAL_MS, checkPeriodically);
@@ -116,7 +119,9 @@ async function advanceUntil({ time, log, works }: World, isDone: () => boolean):
     if (time.nowMs <= MAX_DURATION_MS && time.steps <= MAX_STEPS && await time.step()) continue;
     log.violation(
       "4 every message ends",
-      `after ${time.steps} steps: ${works.filter(isUnfinished)}`,
+      `after ${time.steps} steps: ${
+        works.filter(isUnfinished).join() || "a timer or a cap's record"
+      }`,
     );
     return false;
   }

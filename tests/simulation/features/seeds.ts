@@ -6,7 +6,7 @@
  */
 
 /**
- * This seed and all higher ones have a fair queue with a backlog. They add deploys, mixed fleets,
+ * From this seed on, histories have a fair queue with a backlog. They add deploys, mixed fleets,
  * cancellable messages, a message that crashes its worker, and a companion that hangs, fills up or
  * fails after writing. Lower seeds have no fair queue.
  */
@@ -19,6 +19,16 @@ export const FIRST_FAIR_SEED = 1_000_001;
 export const FIRST_FLEET_SEED = 2_000_001;
 
 /**
+ * From this seed on, the workers share a cap (`concurrency.shared`). These histories have no fleet,
+ * and only every fifth has a fair queue.
+ */
+export const FIRST_CAPPED_SEED = 3_000_001;
+
+export function hasFairQueue(seed: number): boolean {
+  return seed >= FIRST_CAPPED_SEED ? seed % 5 === 0 : seed >= FIRST_FAIR_SEED;
+}
+
+/**
  * In the second half of each range above, clients leave `retry.baseMs` and `deadLetter` unset, and
  * the broker may be Kafka without retry tiers.
  */
@@ -29,8 +39,8 @@ export function usesDefaults(seed: number): boolean {
 }
 
 /**
- * Yields seeds forever: one with a fleet, one with only a fair queue, then eight with neither.
- * In every third such round, the seeds without a fleet use the default options.
+ * Yields seeds forever: one with a fleet, one with only a fair queue, one with a shared cap, then
+ * seven plain ones. In every third such round, the seeds without a fleet use the default options.
  */
 export function* mixedSeeds(): Generator<number, never, void> {
   let plainSeed = 1;
@@ -38,6 +48,7 @@ export function* mixedSeeds(): Generator<number, never, void> {
     const shift = offset % 3 === 2 ? DEFAULTS_OFFSET : 0;
     yield FIRST_FLEET_SEED + offset;
     yield shift + FIRST_FAIR_SEED + offset;
-    for (let n = 0; n < 8; n++) yield shift + plainSeed++;
+    yield shift + FIRST_CAPPED_SEED + offset;
+    for (let n = 0; n < 7; n++) yield shift + plainSeed++;
   }
 }

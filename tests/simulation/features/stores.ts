@@ -23,6 +23,7 @@ import { markFull } from "@bq/core/transport";
 import { withUnused } from "../../../runtime/api/rate_limit_store.ts";
 import { ProcessClock } from "../time.ts";
 import { withoutPadding } from "./broker.ts";
+import { describeCapWrites } from "./caps.ts";
 import type { Client } from "./client.ts";
 import { isLine } from "./fair.ts";
 import { RECOVERY_MS } from "./features.ts";
@@ -32,6 +33,8 @@ export type StoreName = "companion" | "claims" | "limits";
 
 export interface Outage extends Period {
   readonly store: StoreName;
+  /** If set, only this client is affected. */
+  readonly client?: Client;
   /** With `hangs`, a call has no effect and never returns. `isUncertain` writes, then throws. */
   readonly how: "down" | "slow" | "refusesWrites" | "hangs" | "isFull" | "isUncertain";
 }
@@ -106,6 +109,11 @@ export class Stores {
     return (await this.#stores.companion.queues()).some((name) => name.endsWith(QUEUE));
   }
 
+  /** True while the companion has the record of a shared cap. */
+  async hasCapRecords(): Promise<boolean> {
+    return (await this.#stores.companion.queues()).some((name) => name.startsWith("limits "));
+  }
+
   companionOf(client: Client): CompanionStore {
     return { ...this.#connect<CompanionStore>(client, "companion"), name: "memory", place: this };
   }
@@ -164,7 +172,9 @@ export class Stores {
       world.reportViolation("no worker spins", `${client.name} claims without a pause`);
       await new Promise(() => {});
     }
-    const how = this.outageOf(store)?.how;
+    const how = this.outages.find((outage) =>
+      outage.store === store && world.isDuring(outage) && (outage.client ?? client) === client
+    )?.how;
     const oneWayMs = how === "slow" ? chance.between(0, MAX_SLOW_LATENCY_MS) : this.latencyMs;
     // A killed client's clock never wakes, so its call stops here.
     if (oneWayMs > 0 || !client.isAlive) await client.clock.sleep(oneWayMs);
@@ -178,6 +188,9 @@ export class Stores {
       throw markFull(new Error("the store is full"));
     }
     const answer = await effect();
+    if (log.traced && store === "companion") {
+      for (const line of describeCapWrites(method, args, answer)) log.step(client.name, line);
+    }
     if (notifiesRules) {
       world.notifyRules((rule) => rule.companionCallApplied?.(client, method, args, answer));
     }

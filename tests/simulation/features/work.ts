@@ -22,6 +22,8 @@ export class Work {
   durationMs: number;
   /** The handler does not finish before this time, unless it is aborted. */
   hangsUntilMs = 0;
+  /** How long the handler goes on after an abort. */
+  overrunMs = 0;
   /** The faked size of a large body, or 0 for an ordinary body. */
   bytes = 0;
   /** How many more runs fail in the handler, and how many in the middleware after the handler. */

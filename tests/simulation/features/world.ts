@@ -8,13 +8,14 @@
 
 import type { BabelQueueEvent, BabelQueueOptions } from "@bq/core";
 import type { Settlement } from "@bq/core/transport";
+import type { SharedCaps } from "../../../runtime/api/flow_options.ts";
 import { Chance } from "../chance.ts";
 import { Log } from "../log.ts";
 import { Time } from "../time.ts";
 import { Broker, type DeliveryRecord } from "./broker.ts";
 import { type BrokerKind, BROKERS, FAIR_BROKERS, TIERLESS_BROKERS } from "./brokers.ts";
 import type { Client } from "./client.ts";
-import { FIRST_FAIR_SEED, FIRST_FLEET_SEED, usesDefaults } from "./seeds.ts";
+import { FIRST_CAPPED_SEED, FIRST_FLEET_SEED, hasFairQueue, usesDefaults } from "./seeds.ts";
 import { Stores } from "./stores.ts";
 import { type Tenant, Work } from "./work.ts";
 
@@ -41,6 +42,8 @@ export interface Settings {
   concurrency: number;
   /** The options `concurrency.perKey` and `concurrency.lookAhead`. The key is the tenant. */
   perKey?: { readonly perKey: number; readonly lookAhead: number };
+  /** The option `concurrency.shared` of new workers. The key is the tenant. */
+  shared?: SharedCaps;
   /** The chance that a new worker has the option `fair`. If above 0, the first worker has it. */
   fairShare?: number;
   /** The number of workers at the start. If absent, it is drawn at random. */
@@ -50,6 +53,12 @@ export interface Settings {
   /** Whether the user's middleware runs outside or inside the `idempotent` plugin. */
   middleware?: "outside" | "inside";
   options: BabelQueueOptions;
+}
+
+/** A call of a handler, for one message or a batch. */
+export interface HandlerCall {
+  readonly tenants: ReadonlySet<Tenant>;
+  readonly beganAtMs: number;
 }
 
 /** Checks an invariant. Its hooks are notified of what a user or a broker could observe. */
@@ -65,6 +74,8 @@ export interface Rule {
   /** Called before `handlerBegins`, with the attempt number that the handler sees. */
   attemptBegins?(taken: DeliveryRecord, attempt: number): void;
   handlerBegins?(taken: DeliveryRecord): void;
+  /** A call of a handler, for one message or a batch, has been added to `client.calls`. */
+  callBegins?(client: Client, call: HandlerCall): void;
   /** A running job reports new progress. */
   progressed?(taken: DeliveryRecord): void;
   handlerReturned?(taken: DeliveryRecord): void;
@@ -137,8 +148,9 @@ export class World {
     const chance = this.chance = new Chance(seed);
     this.time = new Time(chance, Infinity); // Each step runs until no microtask is left.
     this.log = new Log(this.time, isTraced);
-    this.isFair = seed >= FIRST_FAIR_SEED;
-    this.isFleet = seed >= FIRST_FLEET_SEED;
+    this.isFair = hasFairQueue(seed);
+    this.isFleet = seed >= FIRST_FLEET_SEED && seed < FIRST_CAPPED_SEED;
+    if (seed >= FIRST_CAPPED_SEED) this.features.add("shared cap");
     this.usesDefaults = usesDefaults(seed);
     const brokers = this.usesDefaults ? [...BROKERS, ...TIERLESS_BROKERS] : BROKERS;
     this.brokerKind = chance.pick(this.isFair ? FAIR_BROKERS : brokers);

@@ -6,6 +6,9 @@
  * worker can move messages out to its _line_, a backlog in the companion store. While it can, a
  * look-ahead full of keys at their `perKey` cap is no excuse for an idle slot.
  *
+ * A shared cap excuses a wait only if handlers have filled it since the last check, or while the
+ * companion is impaired.
+ *
  * A `Work` is a message id, an `Item` is one copy of it in the broker, and a `DeliveryRecord` is a delivery.
  *
  * @module
@@ -17,6 +20,7 @@ import type { Client } from "../client.ts";
 import { MAX_DUPLICATES, RECOVERY_MS } from "../features.ts";
 import type { Tenant, Work } from "../work.ts";
 import { CLAIM_DEFER_MS, CLAIM_LEASE_MS, type Rule, type World } from "../world.ts";
+import { tenantsAtCap } from "./caps.ts";
 import { MAX_WAITING_BYTES } from "./memory.ts";
 
 /** The longest wait without a reason (an _excuse_). Exceeds `baseMs` and the poll timeout. */
@@ -45,9 +49,15 @@ export class Progress implements Rule {
   readonly #backoffUntilMs: Map<Work, number> = new Map();
   /** When each worker last reached `perKey` running handlers, by tenant. */
   readonly #reachedKeyCapAtMs: Map<Client, Map<Tenant, number>> = new Map();
+  /** The tenants for which a shared cap has been full since the last check. */
+  #cappedTenants: Set<Tenant> = new Set();
 
   constructor(world: World) {
     this.#world = world;
+  }
+
+  callBegins(): void {
+    for (const tenant of tenantsAtCap(this.#world)) this.#cappedTenants.add(tenant);
   }
 
   handlerBegins({ work, client }: DeliveryRecord): void {
@@ -96,6 +106,9 @@ export class Progress implements Rule {
     const { time: { nowMs }, excusedUntilMs: troubledUntilMs } = this.#world;
     const previousSinceMs = this.#unexcusedSinceMs;
     this.#unexcusedSinceMs = new Map();
+    const cappedTenants = this.#cappedTenants;
+    this.#cappedTenants = new Set(tenantsAtCap(this.#world));
+    if (this.#world.has("shared cap") && isCompanionImpairedAt(this.#world, nowMs)) return;
     // Reset all waits during a fault, or while a worker may be isolating a message that crashes.
     if (nowMs < troubledUntilMs || this.#world.broker.hasSuspect) return;
     // Returns the length of the wait, and carries it over to the next check.
@@ -106,6 +119,7 @@ export class Progress implements Rule {
     };
     const snapshot = new View(this.#world, this.#findLimitedTenants());
     for (const work of this.#world.works) {
+      if (cappedTenants.has(work.tenant)) continue;
       if (nowMs < (this.#dueAtMs.get(work) ?? 0)) continue;
       if (nowMs < (this.#backoffUntilMs.get(work) ?? 0)) continue;
       if (!snapshot.mayStart(work) || trackWait(work) <= MAX_WAIT_MS) continue;
@@ -117,6 +131,7 @@ export class Progress implements Rule {
       this.#world.reportViolation("4 a message that may start does", detail);
     }
     for (const item of snapshot.blockingDuplicates()) {
+      if (cappedTenants.has(item.work.tenant)) continue;
       if (trackWait(item) <= CLAIM_LEASE_MS + CLAIM_DEFER_MS) continue;
       this.#world.reportViolation("4 a duplicate steps aside", `${item.work} blocks ${item.unit}`);
     }

@@ -40,6 +40,10 @@ export interface PermitBacklog {
   readyCount(): number;
   /** Returns the members of the batch that a delivery would join now. */
   batchOf(active: ActiveDelivery): readonly ActiveDelivery[];
+  /** Returns the number of deliveries in batches that are still filling. */
+  gatheredCount(): number;
+  /** Ends the wait for more members of every batch. */
+  closeBatches(): void;
   /** Lets a delivery that has its permits go on. */
   admit(active: ActiveDelivery): void;
   /** Takes an admitted delivery off the list in which it waits. */
@@ -77,7 +81,8 @@ export class PermitWaits {
 
   /** The counts for `health()`. */
   get counts(): { readonly running: number; readonly waiting: number } {
-    const waitingForTotal = this.#lacksTotal ? this.#env.tally.ready.count : 0;
+    const readyCount = this.#env.tally.ready.count - this.#backlog.gatheredCount();
+    const waitingForTotal = this.#lacksTotal ? readyCount : 0;
     return { running: this.#owner.busySlots(), waiting: this.#waiting.size + waitingForTotal };
   }
 
@@ -149,7 +154,9 @@ export class PermitWaits {
     if (holder === undefined) return;
     const mayStart = this.#owner.mayStart();
     for (const active of this.#admitted) {
+      const { batchRoute, key } = active.placement;
       if (!mayStart || this.#mustGiveUpPermits(active)) this.#takeBack(active);
+      else if (batchRoute && holder.idle(key!) < 0) this.#backlog.closeBatches();
     }
     const demand = new Map<CapKey, number>();
     if (mayStart) this.#admitWaiting(demand);
@@ -165,10 +172,12 @@ export class PermitWaits {
     this.#watchStarvation();
   }
 
-  #mustGiveUpPermits({ placement, permits }: ActiveDelivery): boolean {
+  #mustGiveUpPermits(active: ActiveDelivery): boolean {
+    const { placement, permits } = active;
     const holder = this.holder!;
-    if (!placement.suspect) return holder.idle(placement.key!) < 0;
-    // A suspect keeps its permits past the worker's turn, because isolating it can take longer.
+    if (isSingle(active)) return holder.idle(placement.key!) < 0;
+    // Gathering a batch or isolating a suspect can take longer than the worker's turn. If they lost
+    // their permits then, they would start over in every turn, and never run.
     return Boolean(permits?.key && !holder.isRenewed(placement.key!)) ||
       Boolean(permits?.total && !holder.isRenewed(null));
   }

@@ -221,6 +221,8 @@ export class StoredPermits implements PermitHolder {
       return await store.list(names.limits, { max: MAX_CAPS_PER_SYNC }, signal);
     });
     this.#recordAnswer();
+    // With no cap in use, no sync would show that the store has recovered.
+    if (this.#capsByKey.size === 0) this.#error = undefined;
     for (const { id, dueAtMs } of overdue) if (dueAtMs <= clock.now()) this.#capWithId(id);
   }
 

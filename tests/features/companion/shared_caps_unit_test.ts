@@ -100,6 +100,42 @@ test("a batch takes one total permit, and one for each distinct key", () =>
     assert.equal(peakOf(fleet.runs), 1);
   }));
 
+test("batches that gather for longer than a turn still run", () =>
+  withFleet(async (fleet) => {
+    let handled = 0;
+    for (let n = 0; n < 3; n++) {
+      const { bq } = fleet.member({ concurrency: { max: 1, key, shared: { perKey: 1 } } });
+      const options = { maxSize: 4, maxWaitMs: 5_000 };
+      void bq.handleBatch(URN, ({ length }) => void (handled += length), options).run();
+    }
+    await fleet.clock.advance(100);
+    for (let n = 0; n < 6; n++) await fleet.publish(1, () => ({ key: "one", ms: 0 }));
+    await fleet.clock.advance(20_000);
+    assert.equal(handled, 6);
+  }));
+
+test("a batch that is still filling does not count as waiting for the cap", () =>
+  withFleet(async (fleet) => {
+    const { bq } = fleet.member(ONE_AT_A_TIME);
+    void bq.handleBatch(URN, () => {}, { maxWaitMs: 20_000 }).run();
+    await fleet.publish(3, () => ({ ms: 0 }));
+    await fleet.clock.advance(1_000);
+    assert.deepEqual(bq.health().queues[0]!.shared, { running: 0, waiting: 0 });
+  }));
+
+test("a failure of the store while the worker was idle does not make it unready later", () =>
+  withFleet(async (fleet) => {
+    const { bq } = fleet.start(ONE_AT_A_TIME);
+    const { network } = fleet;
+    fleet.network = () => Promise.reject(new Error("connection refused"));
+    await fleet.clock.advance(6_000);
+    fleet.network = network;
+    await fleet.clock.advance(10_000);
+    await fleet.publish(1, () => ({ ms: 100 }));
+    await fleet.clock.advance(1);
+    assert.deepEqual(bq.health().reasons, []);
+  }));
+
 for (const [end, maxWaitMs] of [["is killed", 20_000], ["stops", 500]] as const) {
   test(`when a worker ${end}, its permit is in use again within ${maxWaitMs} ms`, () =>
     withFleet(async (fleet) => {

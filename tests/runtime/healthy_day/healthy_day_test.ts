@@ -9,7 +9,7 @@
  * - The second asserts the exact broker and store calls of each operation.
  *
  * Both also run with `fair`, which must not move any message to its backlog. A third test counts
- * the calls that `fair` adds.
+ * the calls that `fair` adds. They run once more with shared caps and a shared rate limit.
  *
  * @module
  * @level unit
@@ -21,7 +21,7 @@ import { artemisPolicy } from "../../../transports/artemis/policy.ts";
 import { test } from "../../fixtures/harness.ts";
 import * as traits from "../traits/brokers.ts";
 import type { Traits } from "../traits/simulated_broker.ts";
-import { JOB, MINUTE, SECOND, Service, WORK } from "./service.ts";
+import { JOB, MINUTE, SECOND, Service, type Variant, WORK } from "./service.ts";
 
 const BROKERS: Record<string, Traits> = {
   "Redis": traits.REDIS,
@@ -92,26 +92,57 @@ const CALLS_WITH_FAIR = {
   tick: { ...CALLS.tick, "broker.size": 1 },
 };
 
+/**
+ * What shared limits add if the worker holds no permit yet. It reads and writes its two caps once
+ * each, and removes both in one call, with a read before and after.
+ */
+const ONE_START = { "caps.find": 4, "caps.swap": 2, "caps.remove": 1, "rates.take": 1 };
+
+/** A worker that holds permits reads their records every 960 ms, and renews at every fourth one. */
+const CALLS_WITH_SHARED = {
+  message: { ...CALLS.message, ...ONE_START },
+  duplicate: { ...CALLS.duplicate, ...ONE_START },
+  longJob: { ...CALLS.longJob, ...ONE_START, "caps.find": 50, "caps.swap": 13 },
+  // The duplicate gives up its permits while it waits, and needs them again for each claim.
+  waitingDuplicate: {
+    ...CALLS.waitingDuplicate,
+    "caps.find": 21,
+    "caps.swap": 11,
+    "caps.remove": 2,
+    "rates.take": 2,
+  },
+  debounce: { ...CALLS.debounce, ...ONE_START },
+  job: { ...CALLS.job, ...ONE_START },
+  followedJob: { ...CALLS.followedJob, ...ONE_START, "caps.find": 14, "caps.swap": 4 },
+  restartedJob: { ...CALLS.restartedJob, ...ONE_START },
+  erasedJob: CALLS.erasedJob,
+  retriedJob: { ...CALLS.retriedJob, ...ONE_START },
+  tick: { ...CALLS.tick, ...ONE_START },
+};
+
+const CALLS_BY_VARIANT = { plain: CALLS, fair: CALLS_WITH_FAIR, shared: CALLS_WITH_SHARED };
+
 /** What the option `fair` adds to a minute without a backlog. */
 const FAIR_CALLS = { idle: { "companion.claim": 59 }, busy: { "broker.size": 120 } };
 
 interface Setup {
   readonly name: string;
   readonly traits: Traits;
-  readonly isFair: boolean;
+  readonly variant: Variant;
 }
 
 const SETUPS = Object.entries(BROKERS).flatMap(([name, traits]): Setup[] => {
-  const plain = { name, traits, isFair: false };
-  const fair = { name: `${name}, fair`, traits, isFair: true };
-  return name === "Kafka" ? [plain] : [plain, fair];
+  const plain = { name, traits, variant: "plain" } as const;
+  const fair = { name: `${name}, fair`, traits, variant: "fair" } as const;
+  const shared = { name: `${name}, shared limits`, traits, variant: "shared" } as const;
+  return name === "Kafka" ? [plain, shared] : [plain, fair, shared];
 });
 
 async function withService(
-  { traits, isFair }: Omit<Setup, "name">,
+  { traits, variant }: Omit<Setup, "name">,
   work: (service: Service) => Promise<void>,
 ) {
-  const service = new Service(traits, isFair);
+  const service = new Service(traits, variant);
   try {
     await work(service);
   } finally {
@@ -311,16 +342,16 @@ for (const { name, ...setup } of SETUPS) {
             });
           }),
         };
-        assert.deepEqual(measured, setup.isFair ? CALLS_WITH_FAIR : CALLS);
+        assert.deepEqual(measured, CALLS_BY_VARIANT[setup.variant]);
       })));
 }
 
-for (const { name, traits } of SETUPS.filter(({ isFair }) => isFair)) {
+for (const { name, traits } of SETUPS.filter(({ variant }) => variant === "fair")) {
   test(`${name}: the fair option adds exactly the expected calls to a minute without a backlog`, async () => {
     /** Returns the calls of a minute during which `running` long handlers are in progress. */
-    const callsOf = async (isFair: boolean, running: number) => {
+    const callsOf = async (variant: Variant, running: number) => {
       let calls: Record<string, number> = {};
-      await withService({ traits, isFair }, (service) =>
+      await withService({ traits, variant }, (service) =>
         service.tenant.run("north", async () => {
           const bq = service.client();
           void bq.run();
@@ -339,7 +370,7 @@ for (const { name, traits } of SETUPS.filter(({ isFair }) => isFair)) {
       return calls;
     };
     const callsAddedByFair = async (running: number) =>
-      callsBeyond(await callsOf(false, running), await callsOf(true, running));
+      callsBeyond(await callsOf("plain", running), await callsOf("fair", running));
     assert.deepEqual(
       { idle: await callsAddedByFair(0), busy: await callsAddedByFair(10) },
       FAIR_CALLS,

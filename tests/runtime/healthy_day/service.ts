@@ -8,7 +8,14 @@
  * @module
  */
 
-import { BabelQueue, type BabelQueueEvent, memory, MemoryStore, NonRetriableError } from "@bq/core";
+import {
+  BabelQueue,
+  type BabelQueueEvent,
+  type BabelQueueOptions,
+  memory,
+  MemoryStore,
+  NonRetriableError,
+} from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
 import { gdpr } from "@bq/core/gdpr";
 import { type ClaimingStore, idempotent, InMemoryStore } from "@bq/core/idempotency";
@@ -28,6 +35,20 @@ export const WORK = "urn:babel:shop:work";
 export const JOB = "urn:babel:shop:job";
 export const SECOND = 1_000;
 export const MINUTE = 60_000;
+
+export type Variant = "plain" | "fair" | "shared";
+
+/** The options that limit the workers. The service's load reaches none of these limits. */
+const LIMITS: Record<Variant, BabelQueueOptions> = {
+  plain: { concurrency: 10 },
+  fair: { concurrency: { max: 10, key: ({ data }) => data.owner, fair: true } },
+  shared: {
+    concurrency: { max: 10, key: ({ data }) => data.owner, shared: { max: 20, perKey: 10 } },
+    rateLimit: { max: 100, perMs: SECOND, shared: true },
+    // A worker shifts its reads of the caps by a random time, which can change their number.
+    random: () => 0,
+  },
+};
 
 /** The start of a handler. */
 export interface Run {
@@ -68,16 +89,16 @@ export class Service {
   movedToBacklog = 0;
   #shouldJobsFail = false;
   readonly #traits: Traits;
-  readonly #isFair: boolean;
+  readonly #variant: Variant;
   readonly #queues = new MemoryStore();
   readonly #timers = this.#countCalls("companion", new MemoryCompanionStore());
   readonly #idempotencyStores = new Map<unknown, InMemoryStore>();
   readonly #tenantByKey = new Map<string, unknown>();
   readonly #deliveryCounts = new Map<string, number>();
 
-  constructor(traits: Traits, isFair: boolean = false) {
+  constructor(traits: Traits, variant: Variant = "plain") {
     this.#traits = traits;
-    this.#isFair = isFair;
+    this.#variant = variant;
   }
 
   /** Creates the client of one instance of the service. */
@@ -93,7 +114,7 @@ export class Service {
       unknownUrnReleaseDelayMs: 30_000,
       handlerTimeoutMs: 25 * MINUTE,
       shutdownTimeoutMs: 25 * MINUTE,
-      concurrency: this.#isFair ? { max: 10, key: ({ data }) => data.owner, fair: true } : 10,
+      ...LIMITS[this.#variant],
       onEvent: (event) => {
         if (event.level !== "info") this.eventsAboveInfo.push(event);
       },
@@ -237,7 +258,10 @@ export class Service {
         const member = Reflect.get(target, name);
         if (typeof member !== "function") return member;
         return (...args: unknown[]) => {
-          const call = `${component}.${String(name)}`;
+          if (name === "rateLimits") {
+            return this.#countCalls("rates", Reflect.apply(member, target, args));
+          }
+          const call = `${isAboutCaps(args[0]) ? "caps" : component}.${String(name)}`;
           this.calls[call] = (this.calls[call] ?? 0) + 1;
           if (call === "companion.put" || call === "companion.swap") this.#countMoves(args[0]);
           return Reflect.apply(member, target, args);
@@ -245,4 +269,11 @@ export class Service {
       },
     });
   }
+}
+
+/** Returns true if the first argument of a companion call names the records of shared caps. */
+function isAboutCaps(argument: unknown): boolean {
+  const [first] = [argument].flat();
+  const name: unknown = Object(first).timers?.[0]?.id ?? Object(first).id ?? first;
+  return typeof name === "string" && /^(cap|limits) /.test(name);
 }

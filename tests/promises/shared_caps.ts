@@ -1,5 +1,5 @@
 /**
- * Runs the trial of `concurrency.shared` on a real broker. `../fixtures/shared_caps.ts` has its steps.
+ * Tests `concurrency.shared` on a real broker. `../fixtures/shared_caps.ts` has its steps.
  *
  * SQS and Service Bus count every delivery, and dead-letter a message at a limit. There, messages
  * wait for each cap for longer than their lease, and must still be delivered only once.

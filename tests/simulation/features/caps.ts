@@ -62,7 +62,7 @@ export function addCutOff(world: World): void {
   });
 }
 
-/** Makes handlers go on after an abort, for less than the minute in which they keep their permits. */
+/** Makes handlers go on after an abort, for less than the minute that their permits last. */
 export function addOverruns({ chance, works }: World): void {
   const overrunMs = chance.pick([500, 3_000]);
   for (const work of works) work.overrunMs = overrunMs;

@@ -46,3 +46,7 @@ for (let offset = 0; offset < CAPPED_SEEDS; offset += SEEDS_PER_TEST) {
     { timeoutMs: 900_000 },
   );
 }
+
+test("a worker that stops during a write to a cap's record still removes its entry", async () => {
+  await expectGreen(3_000_355, "features");
+});

@@ -2,9 +2,9 @@
  * Rule 13: the handler calls of all workers together never exceed a shared cap. A batch counts once
  * in the total, and once for each of its tenants. An aborted handler counts until it returns.
  *
- * The only exception is a worker that is cut off from the companion for so long that the others take
- * it for dead. The calls that it began on its old permits then no longer count. A cap may also be
- * exceeded if a handler hangs for a minute after its abort, or if the store loses data, but the
+ * The only exception is a worker that is cut off from the companion for so long that the others
+ * take it for dead. The calls that it began on its old permits then no longer count. A cap may also
+ * be exceeded if a handler hangs for a minute after its abort, or if the store loses data, but the
  * simulation has no such case. `progress.ts` checks that free permits are used.
  *
  * @module

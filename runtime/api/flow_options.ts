@@ -245,6 +245,14 @@ export function resolveFlow(
   { concurrency, rateLimit, circuitBreaker }: FlowOptions,
   base: Flow,
 ): Flow {
+  // An object replaces the client's, which would lift a cap that other workers rely on.
+  if (base.shared && typeof concurrency === "object" && !concurrency?.shared) {
+    throw new BabelQueueError(
+      "invalid_option",
+      "Cannot set option 'concurrency': it would replace the client's, which has 'shared'. Repeat " +
+        "'shared' here, or set it only for the runs that need it",
+    );
+  }
   return {
     concurrency: base.concurrency,
     byKey: base.byKey,
@@ -366,6 +374,13 @@ function parseConcurrency(option: number | ConcurrencyOptions): Partial<Flow> {
   if (isOnlyTotal) return { concurrency: max ?? shared.max!, byKey: undefined, shared };
   // `checkOptions` skips unset options, but the keys must have a use.
   if (fair === undefined && shared?.perKey === undefined) {
+    if (shared && byKey.perKey === undefined) {
+      refuseOption(
+        "concurrency.shared.perKey",
+        undefined,
+        "a number, or else no 'key' or 'lookAhead'",
+      );
+    }
     checks.perKey("concurrency.perKey", byKey.perKey);
   }
   if (max !== undefined && perKey > max) {

@@ -345,7 +345,7 @@ const MISTAKES: readonly { what: string; options: object; error: RegExp }[] = [
   {
     what: "a key that nothing uses",
     options: { concurrency: { key, shared: { max: 1 } } },
-    error: /'concurrency.perKey'/,
+    error: /'concurrency.shared.perKey'/,
   },
 ];
 
@@ -357,6 +357,12 @@ for (const { what, options, error } of MISTAKES) {
     );
   });
 }
+
+test("run() refuses a concurrency that would drop the client's shared cap", async () => {
+  const bq = new BabelQueue(memory(), { companion: true, ...ONE_AT_A_TIME }).handle(URN, () => {});
+  await assert.rejects(bq.run({ concurrency: { key, perKey: 2 } }), /Repeat 'shared' here/);
+  await bq.close();
+});
 
 test("a pushed message is refused under a shared cap", async () => {
   const bq = new BabelQueue(memory(), { companion: true, ...ONE_AT_A_TIME });

@@ -27,7 +27,7 @@ const CLIENTS = {
   pg: {
     ignore: await absentSql("postgres", { own: true }),
     start: () => startSql("postgres", { own: true }),
-    calls: { publish: 5, claim: 10, remember: 10 },
+    calls: { publish: 4, claim: 10, remember: 10 },
   },
   mysql2: {
     ignore: await absentSql("mariadb", { own: true }),

@@ -19,6 +19,7 @@ import { Readable } from "node:stream";
 import { root, run } from "../../tools/shell.ts";
 import { folderWith } from "../cli/command.ts";
 import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
+import { LONGEST_WAITS } from "../fixtures/client.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 
 const ORDER = "urn:babel:orders:created";
@@ -65,6 +66,8 @@ class Shop {
       companion: true,
       deadLetter: true,
       onEvent() {},
+      // The manual shows the last failure, which jitter would make a random one.
+      ...LONGEST_WAITS,
     });
   }
 

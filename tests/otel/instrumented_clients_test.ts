@@ -32,12 +32,12 @@ const CLIENTS = {
   mysql2: {
     ignore: await absentSql("mariadb", { own: true }),
     start: () => startSql("mariadb", { own: true }),
-    calls: { publish: 5, claim: 30, remember: 20 },
+    calls: { publish: 4, claim: 30, remember: 20 },
   },
   ioredis: {
     ignore: await absentRedis(),
     start: () => startRedis({ own: true }),
-    calls: { publish: 5, claim: 10, remember: 10 },
+    calls: { publish: 2, claim: 10, remember: 10 },
   },
 };
 

@@ -45,7 +45,7 @@ export class NestWorker {
       return this.#logger.log("No messages are consumed, because the option 'worker' is off");
     }
     const runOptions = worker === true ? {} : worker;
-    const { queue, queues } = runOptions;
+    const { queue, priority, queues = priority } = runOptions;
     const summary = this.#bq.internals.summary();
     // A worker drops the messages that it has no handler for.
     if (summary.queues.length === 0) refuse(START, "no provider has a method with @Handle");

@@ -117,7 +117,7 @@ class WorkerProcess {
     this.#probeServer = probes && new ProbeServer();
     const probesUrl = probes && await this.#probeServer!.listen(probes.port, probes.host);
     this.#printLocation(probesUrl);
-    const hasDefaultQueues = options.queue === undefined && options.queues === undefined;
+    const hasDefaultQueues = (options.queue ?? options.queues ?? options.priority) === undefined;
     if (hasDefaultQueues) this.#summary.warnings.forEach(this.#bq.internals.emit);
     this.#services = new Services(services, this.#shutdown);
     const threadGroup = threads && this.#startThreads(threads);
@@ -161,7 +161,7 @@ class WorkerProcess {
     const { stop: signal, force: forceSignal, requested } = this.#shutdown;
     // Without handlers, `run` would drop every message as an unknown URN.
     if (queues.length === 0) return void await requested;
-    const defaults = options.queue === undefined ? { queues } : {};
+    const defaults = (options.queue ?? options.priority) === undefined ? { queues } : {};
     await this.#bq.run({ ...defaults, ...options, signal, forceSignal });
   }
 

@@ -36,11 +36,12 @@ export interface RunWorkerOptions extends RunOptions {
    */
   readonly queue?: string;
   /**
-   * The queues to consume: their names, or an object that maps each name to its concurrency.
+   * The queues to consume: their names, or an object that maps each name to its concurrency, or to
+   * its own `concurrency`, `rateLimit` and `circuitBreaker`.
    *
-   * @default {each handler's queue, else its definition's, else the client's}
+   * @default {the queues in priority, or each handler's queue, else its definition's, else the client's}
    */
-  readonly queues?: readonly string[] | Readonly<Record<string, number>>;
+  readonly queues?: NonNullable<RunOptions["queues"]>;
   /**
    * Stops the worker gracefully. If you pass it, `runWorker` leaves the process alone: it adds no
    * listener, sets no exit code and never exits.
@@ -151,7 +152,7 @@ export function checkWorkerOptions(options: RunWorkerOptions): RunWorkerOptions 
  * @throws {BabelQueueError} `invalid_option`.
  */
 export function assertHasWork(options: RunWorkerOptions, summary: ClientSummary): void {
-  const { queue, queues = [], services = [], threads } = options;
+  const { queue, priority = [], queues = priority, services = [], threads } = options;
   const listed = (Array.isArray(queues) ? queues : Object.keys(queues)).concat(queue ?? []);
   const unserved = listed.find((name) =>
     !summary.servesEveryQueue && !summary.queues.includes(name)

@@ -21,7 +21,7 @@ const BULLMQ_EQUIVALENTS: Readonly<Record<string, string>> = {
   backoff: "the handler or client option 'retry'",
   jobId: "'messageId' with jobs.publish() or the idempotency plugin",
   deduplication: "'messageId' with jobs.publish() or the idempotency plugin",
-  priority: "a separate queue",
+  priority: "a separate queue, and the option 'priority' of run()",
   repeat: "schedule()",
   limiter: "'rateLimit'",
   connection: "a transport, such as redis(url)",

@@ -76,6 +76,8 @@ export type StallReason =
   | "blocked"
   /** A rate limit is reached, or another process has paused it through the shared store. */
   | "rateLimit"
+  /** Queues that are ahead in the option `priority` use every handler slot. */
+  | "priority"
   /** Other workers use all permits of a cap in `concurrency.shared`. */
   | "sharedConcurrency"
   /** The store of a shared rate limit or cap is failing. */

@@ -26,6 +26,12 @@ import {
   resolveFlow,
 } from "./flow_options.ts";
 import { MIN_POLL_TIMEOUT_MS, type ResolvedOptions } from "./options.ts";
+import {
+  queueNamesOf,
+  type QueueOrder,
+  type ResolvedQueue,
+  resolveQueues,
+} from "./queue_options.ts";
 
 /** Options of `run`: the queues, and when to stop. */
 export interface RunOptions extends FlowOptions {
@@ -36,11 +42,19 @@ export interface RunOptions extends FlowOptions {
    */
   readonly queue?: string;
   /**
-   * The queues to consume: their names, or an object that maps each name to its concurrency.
+   * The queues to consume: their names, or an object that maps each name to its concurrency, or to
+   * its own `concurrency`, `rateLimit` and `circuitBreaker`.
    *
-   * @default {the client's queue}
+   * @default {the queues in priority, or else the client's queue}
    */
-  readonly queues?: readonly string[] | Readonly<Record<string, number>>;
+  readonly queues?: readonly string[] | Readonly<Record<string, number | FlowOptions>>;
+  /**
+   * Queues that share `concurrency` and `rateLimit`. A list is a strict order, with the highest
+   * first. An object gives each queue a weight, which is its share of the starts.
+   *
+   * @default {each queue has its own slots and limits}
+   */
+  readonly priority?: readonly string[] | Readonly<Record<string, number>>;
   /**
    * Stops the run when aborted: the worker stops receiving, then finishes and settles the messages
    * in flight.
@@ -110,6 +124,8 @@ export interface WorkerOptions {
   readonly queue: string;
   /** The resolved options that decide when a message may start, such as concurrency and limits. */
   readonly flow: Flow;
+  /** Set if the queue is in the option `priority`. */
+  readonly order?: QueueOrder | undefined;
   /** How long a receive waits for its first message. */
   readonly waitMs: number;
   /** True if the worker stops at the first empty receive. */
@@ -123,17 +139,19 @@ export interface WorkerOptions {
   readonly maxMessages?: number;
 }
 
+/** Returns the check for an array of queue names, or an object that maps them to `values`. */
+function queueList(values: string): OptionCheck {
+  return (name, value) => {
+    if (typeof value === "object" && value !== null) return;
+    const expected = `an array of queue names, or an object that maps queue names to ${values}`;
+    refuseOption(name, value, expected);
+  };
+}
+
 export const RUN_CHECKS: Readonly<Record<keyof RunOptions, OptionCheck>> = {
   queue: plainName,
-  queues: (name, value): void => {
-    if (typeof value !== "object" || value === null) {
-      refuseOption(
-        name,
-        value,
-        "an array of queue names, or an object that maps queue names to their concurrency",
-      );
-    }
-  },
+  queues: /* @__PURE__ */ queueList("their concurrency"),
+  priority: /* @__PURE__ */ queueList("their weights"),
   ...FLOW_CHECKS,
   signal: abortSignal,
   forceSignal: abortSignal,
@@ -157,25 +175,21 @@ export function resolveRunOptions(
   transport: Transport,
 ): [RunOptions, WorkerOptions[]] {
   const validated = checkOptions(options, RUN_CHECKS);
-  const flow = resolveFlow(validated, clientOptions);
-  assertKeySource(flow, transport);
-  assertShareable(flow, Boolean(clientOptions.companion));
-  const waitMs = Math.max(clientOptions.pollTimeoutMs, MIN_POLL_TIMEOUT_MS);
-  if (validated.queue !== undefined && validated.queues !== undefined) {
+  const { queue = clientOptions.queue, queues, priority } = validated;
+  if (validated.queue !== undefined && (queues ?? priority) !== undefined) {
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot run: set either 'queue' or 'queues', not both",
+      `Cannot run: set either 'queue' or '${queues ? "queues" : "priority"}', not both`,
     );
   }
-  const queues = resolveQueues(
-    validated.queues ?? [validated.queue ?? clientOptions.queue],
-    flow.concurrency,
+  const resolvedQueues = resolveQueues(
+    queues ?? (priority ? queueNamesOf(priority) : [queue]),
+    priority,
+    resolveFlow(validated, clientOptions),
   );
-  assertFair(flow, transport, Boolean(clientOptions.companion), queues.map(([queue]) => queue));
-  return [
-    validated,
-    queues.map(([queue, concurrency]) => ({ queue, flow: { ...flow, concurrency }, waitMs })),
-  ];
+  for (const resolved of resolvedQueues) assertWorks(resolved, clientOptions, transport);
+  const waitMs = Math.max(clientOptions.pollTimeoutMs, MIN_POLL_TIMEOUT_MS);
+  return [validated, resolvedQueues.map((resolved) => ({ ...resolved, waitMs }))];
 }
 
 /**
@@ -195,31 +209,17 @@ export function resolveConsumeOptions(
     maxMessages = Infinity,
   } = validated;
   const flow = resolveFlow(validated, clientOptions);
-  assertKeySource(flow, transport);
-  assertShareable(flow, Boolean(clientOptions.companion));
-  assertFair(flow, transport, Boolean(clientOptions.companion), [queue]);
+  assertWorks({ queue, flow }, clientOptions, transport);
   return [validated, { queue, flow, waitMs, untilEmpty: true, maxMessages }];
 }
 
-/**
- * Returns each queue of a `run` with its concurrency.
- *
- * @throws {BabelQueueError} `invalid_option` if there is no queue, or a name or number is invalid.
- */
-function resolveQueues(
-  queues: readonly string[] | Readonly<Record<string, number>>,
-  defaultConcurrency: number,
-): readonly (readonly [string, number])[] {
-  const entries = Array.isArray(queues)
-    // Unlike `map`, `Array.from` also visits the holes of a sparse array.
-    ? Array.from(queues as readonly string[], (queue) => [queue, defaultConcurrency] as const)
-    : Object.entries(queues as Readonly<Record<string, number>>);
-  if (entries.length === 0) {
-    throw new BabelQueueError("invalid_option", "Cannot run: option 'queues' is empty");
-  }
-  for (const [queue, concurrency] of entries) {
-    plainName("queues", queue);
-    integer(1)(`queues.${queue}`, concurrency);
-  }
-  return entries;
+/** Throws if a queue's flow options cannot work with the client's transport and companion. */
+function assertWorks(
+  { queue, flow }: ResolvedQueue,
+  { companion }: ResolvedOptions,
+  transport: Transport,
+): void {
+  assertKeySource(flow, transport);
+  assertShareable(flow, Boolean(companion));
+  assertFair(flow, transport, Boolean(companion), [queue]);
 }

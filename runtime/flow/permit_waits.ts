@@ -24,7 +24,8 @@ import { Permit, RunPermits } from "../delivery/permit.ts";
 
 /** What the permits need to know of their worker. */
 export interface PermitWaitsOwner {
-  freeSlots(): number;
+  /** The free slots, apart from those that other queues claim. */
+  unclaimedSlots(): number;
   busySlots(): number;
   /** False while the gate is closed, or the deliveries that wait are about to be requeued. */
   mayStart(): boolean;
@@ -108,10 +109,11 @@ export class PermitWaits {
     return this.counts.waiting > 0 ? "sharedConcurrency" : undefined;
   }
 
-  open(link: CompanionLink): void {
-    const { queue, wake, options } = this.#env;
+  /** Creates a holder for this worker's caps. */
+  createHolder(link: CompanionLink, onChange: () => void): PermitHolder {
+    const { queue, options } = this.#env;
     const name = this.#caps.name ?? queue;
-    this.holder = link.permits({ ...this.#caps, name }, wake, options.random());
+    return link.permits({ ...this.#caps, name }, onChange, options.random());
   }
 
   /** Returns true if a delivery has the permits that come before a slot. If not, it waits here. */
@@ -164,7 +166,7 @@ export class PermitWaits {
     for (const active of this.#waiting) {
       if (!holder.isFull(this.#missingCap(active)!)) this.expectedCount++;
     }
-    const readyCount = Math.min(this.#backlog.readyCount(), this.#owner.freeSlots());
+    const readyCount = Math.min(this.#backlog.readyCount(), this.#owner.unclaimedSlots());
     if (mayStart && this.#caps.max !== undefined && readyCount > 0) {
       demand.set(null, readyCount + (demand.get(null) ?? 0));
     }
@@ -194,7 +196,7 @@ export class PermitWaits {
     const idleTotal = this.#caps.max === undefined || !this.holder!.isFull(null)
       ? Infinity
       : this.holder!.idle(null);
-    const maxSingles = Math.max(0, Math.min(this.#owner.freeSlots(), idleTotal)) +
+    const maxSingles = Math.max(0, Math.min(this.#owner.unclaimedSlots(), idleTotal)) +
       Math.max(1, this.#owner.prefetchCount());
     const singles = [...this.#admitted].filter(isSingle).sort(byArrival);
     for (const active of [...this.#waiting].sort(byArrival)) {

@@ -19,6 +19,7 @@ const ROWS_BY_FOLDER: Readonly<Record<string, readonly (readonly string[])[]>> =
     ["publish"],
     ["settle"],
     ["flow"],
+    ["priority"],
     ["worker"],
   ],
   "features/companion": [["store"], ["ticks"], ["timers"], ["workers"], ["sql"], [

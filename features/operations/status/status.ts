@@ -134,6 +134,7 @@ const STALL_TEXTS: Readonly<Record<StallReason, string>> = {
   handlersBusy: "every handler is busy, and none is finishing",
   blocked: "an unfinished message is blocking its partition, group or key",
   rateLimit: "a rate limit has been reached",
+  priority: "queues with a higher priority use every handler",
   sharedConcurrency: "other workers use all permits of a shared cap",
   rateLimitStore: "the store of a shared limit is failing",
   dependency: "a dependency is failing",

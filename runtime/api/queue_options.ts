@@ -1,0 +1,151 @@
+/**
+ * Resolves the options `queues` and `priority` of `run` into the flow options of each queue.
+ *
+ * The queues in `priority` are the _members_ of a group. They share the run's `concurrency` and
+ * `rateLimit`, and their unnamed limits count under the group's name.
+ *
+ * @module
+ */
+
+import { BabelQueueError } from "../../core/errors.ts";
+import { codeOf, messageOf } from "../../core/thrown.ts";
+import {
+  checkOptions,
+  integer,
+  plainName,
+  refuseOption,
+} from "../../internal/util/option_checks.ts";
+import {
+  type Flow,
+  FLOW_CHECKS,
+  type FlowOptions,
+  type RateLimitOptions,
+  resolveFlow,
+} from "./flow_options.ts";
+
+/** The option `queues`: names, or each name with its concurrency or its own flow options. */
+export type Queues = readonly string[] | Readonly<Record<string, number | FlowOptions>>;
+
+/** The option `priority`: names with the highest first, or each name with its weight. */
+export type Priority = readonly string[] | Readonly<Record<string, number>>;
+
+/** The resolved option `priority`. All members have the same object. */
+export interface QueueOrder {
+  readonly queues: readonly string[];
+  /** The weight of each of `queues`. Undefined for a strict order. */
+  readonly weights: readonly number[] | undefined;
+  /** The options that the members share. */
+  readonly flow: Flow;
+}
+
+/** One queue of a run. */
+export interface ResolvedQueue {
+  readonly queue: string;
+  readonly flow: Flow;
+  /** Set for a member of `priority`. */
+  readonly order?: QueueOrder | undefined;
+}
+
+/** The `max` of a limit that is never full, and only carries pauses. See `yieldLimitOf`. */
+const UNREACHABLE_MAX = 1_000_000_000;
+
+/** Returns the names in the option `queues` or `priority`. */
+export function queueNamesOf(option: Queues | undefined): string[] {
+  // Unlike `map`, `Array.from` also visits the holes of a sparse array.
+  return Array.isArray(option) ? Array.from(option) : Object.keys(option ?? {});
+}
+
+/**
+ * Returns each queue of a run with its options.
+ *
+ * @throws {BabelQueueError} `invalid_option`.
+ */
+export function resolveQueues(
+  queues: Queues,
+  priority: Priority | undefined,
+  flow: Flow,
+): ResolvedQueue[] {
+  const order = priority && resolveOrder(priority, flow);
+  const names = queueNamesOf(queues);
+  if (names.length === 0) refuseToRun("option 'queues' is empty");
+  for (const queue of names) plainName("queues", queue);
+  const omitted = order?.queues.find((queue) => !names.includes(queue));
+  if (omitted !== undefined) {
+    refuseToRun(
+      `'${omitted}' is in 'priority', but not in 'queues'; add it there, or omit 'queues'`,
+    );
+  }
+  return names.map((queue) => {
+    const value = Array.isArray(queues) ? {} : Reflect.get(queues, queue) as number | FlowOptions;
+    const own = typeof value === "object" && value !== null && !Array.isArray(value)
+      ? checkOptions(value, FLOW_CHECKS, `queues.${queue}.`)
+      : (integer(1)(`queues.${queue}`, value), { concurrency: value as number });
+    return order?.queues.includes(queue)
+      ? { queue, flow: resolveMember(queue, own, order), order }
+      : { queue, flow: resolveOwnFlow(queue, own, flow) };
+  });
+}
+
+/**
+ * Returns the limit through which a queue makes the lower queues of _other_ workers yield to it
+ * under a shared rate limit. They ask it before each start, and the higher queue pauses it. The
+ * result is undefined unless the order is strict and such a limit exists.
+ */
+export function yieldLimitOf(queue: string, order: QueueOrder): RateLimitOptions | undefined {
+  const limit = order.flow.rateLimits.find(({ key, shared, store }) => !key && (shared || store));
+  if (order.weights || limit === undefined || queue === order.queues.at(-1)) return undefined;
+  return { ...limit, name: `${limit.name}>${queue}`, max: UNREACHABLE_MAX };
+}
+
+function resolveOrder(priority: Priority, flow: Flow): QueueOrder {
+  const queues = queueNamesOf(priority);
+  for (const queue of queues) plainName("priority", queue);
+  if (new Set(queues).size !== queues.length || queues.length < 2) {
+    refuseOption("priority", priority, "two or more different queues");
+  }
+  const weights = Array.isArray(priority) ? undefined : Object.values(priority) as number[];
+  weights?.forEach((weight, index) => integer(1)(`priority.${queues[index]}`, weight));
+  const groupName = queues.toSorted().join("+");
+  const named = <Limit extends { readonly name?: string }>(limit: Limit): Limit => ({
+    ...limit,
+    name: limit.name ?? groupName,
+  });
+  const shared = flow.shared && named(flow.shared);
+  return { queues, weights, flow: { ...flow, shared, rateLimits: flow.rateLimits.map(named) } };
+}
+
+function resolveMember(queue: string, own: FlowOptions, order: QueueOrder): Flow {
+  const { concurrency: cap, rateLimit } = own;
+  if (rateLimit !== undefined || typeof cap === "object") {
+    refuseToRun(
+      `'${queue}' is in 'priority', so it shares the run's ` +
+        `'${rateLimit === undefined ? "concurrency" : "rateLimit"}', and can have only a number ` +
+        "as its own 'concurrency'. Move the setting out of 'queues'",
+    );
+  }
+  const flow = resolveOwnFlow(queue, own, order.flow);
+  const { concurrency } = order.flow;
+  if (flow.concurrency > concurrency) {
+    const expected = `at most 'concurrency', which the queues in 'priority' share: ${concurrency}`;
+    refuseOption(`queues.${queue}`, cap, expected);
+  }
+  const higherQueues = order.queues.slice(0, order.queues.indexOf(queue));
+  const yieldLimits = higherQueues.flatMap((higher) => yieldLimitOf(higher, order) ?? []);
+  // These come first, because a start that another limit has granted is not given back.
+  return { ...flow, rateLimits: [...yieldLimits, ...flow.rateLimits] };
+}
+
+/** Like `resolveFlow`, but an error names the queue. */
+function resolveOwnFlow(queue: string, own: FlowOptions, base: Flow): Flow {
+  try {
+    return resolveFlow(own, base);
+  } catch (error) {
+    if (codeOf(error) !== "invalid_option") throw error;
+    const message = messageOf(error).replace("option '", () => `option 'queues.${queue}.`);
+    throw new BabelQueueError("invalid_option", message);
+  }
+}
+
+function refuseToRun(reason: string): never {
+  throw new BabelQueueError("invalid_option", `Cannot run: ${reason}`);
+}

@@ -1,0 +1,333 @@
+/**
+ * Orders the queues in the option `priority`. Each keeps its own worker, which has a _seat_ in their
+ * group. The group shares its handler slots, its rate limits and its shared caps.
+ *
+ * A seat _claims_ the slots that its queue could use now: for its ready messages, and while the queue
+ * may have a backlog, for as many as the worker could receive. A worker starts a handler only if the
+ * seats _ahead_ of it leave a slot unclaimed, and asks only for what it could start next.
+ *
+ * - In a strict order, the higher queues are ahead.
+ * - With weights, each start advances the seat's _turn_ by `1 / weight`. The lowest turn is ahead.
+ * - _Recovery_ is ahead of everything, because a starved queue could not heal itself: a message that
+ *   may have crashed a worker, a circuit breaker's probe, or a message that must run again.
+ *
+ * A drained queue keeps one receive open, so that an urgent message gets the next slot.
+ *
+ * @module
+ */
+
+import type { StallReason } from "../api/events.ts";
+import type { QueueOrder } from "../api/queue_options.ts";
+import type { PermitHolder } from "../delivery/companion_link.ts";
+import type { DeliveryEnvironment } from "../delivery/environment.ts";
+import type { Backlog } from "../flow/backlog.ts";
+import type { Gate } from "../flow/gate.ts";
+import type { Window } from "../flow/window.ts";
+import { BacklogGuess } from "./backlog_guess.ts";
+import { GroupPermits } from "./group_permits.ts";
+import { RateClaim } from "./rate_claim.ts";
+
+/** How long a worker keeps messages, or an open receive, for which other queues leave no slot. */
+const MAX_HELD_MS = 1_000;
+
+/** Turns are sums of fractions, so two that should be equal can differ by this much. */
+const TURN_TOLERANCE = 1e-6;
+
+/** What the members of one `priority` have in common. */
+export class Group {
+  readonly order: QueueOrder;
+  readonly seats: Seat[] = [];
+  readonly permits: GroupPermits<Seat> = new GroupPermits();
+  /** When any member last started a handler, and last saw one progress, by `Clock.elapsed`. */
+  startedAtMs: number = -Infinity;
+  progressAtMs: number = -Infinity;
+
+  constructor(order: QueueOrder) {
+    this.order = order;
+  }
+}
+
+/** A worker, as its seat sees it. */
+export interface SeatOwner {
+  readonly gate: Gate;
+  /** These are created after the seat. */
+  backlog(): Backlog;
+  window(): Window;
+  busySlots(): number;
+  prefetchCount(): number;
+  /** True while a delivery waits for a failed dependency. */
+  isBackingOff(): boolean;
+  /** False if the worker is stopping, or cannot reach the broker. */
+  mayReceive(): boolean;
+  isSubscribing(): boolean;
+  /** The number of messages that the open receives ask for. */
+  requestedCount(): number;
+  countWaiting(): Promise<number>;
+}
+
+/** One worker's place in its group. Times are by `Clock.elapsed`. */
+export class Seat {
+  readonly #env: DeliveryEnvironment;
+  readonly #group: Group;
+  readonly #owner: SeatOwner;
+  readonly #rank: number;
+  /** Undefined in a strict order. */
+  readonly #weight: number | undefined;
+  /** Undefined for the last queue of a strict order, whose claims concern no other. */
+  readonly #guess: BacklogGuess | undefined;
+  readonly #rateClaim: RateClaim;
+  #turn = 0;
+  /** Since when other queues have left this one no slot. Infinity if they have not. */
+  #heldSinceMs = Infinity;
+  /** `#startable` and `#available` after the last pass. The worker is woken when they rise. */
+  #seenRoom = 0;
+
+  constructor(env: DeliveryEnvironment, group: Group, owner: SeatOwner) {
+    const { queues, weights } = group.order;
+    this.#env = env;
+    this.#group = group;
+    this.#owner = owner;
+    this.#rank = queues.indexOf(env.queue);
+    this.#weight = weights?.[this.#rank];
+    this.#rateClaim = new RateClaim(env, group.order);
+    const isLast = weights === undefined && this.#rank === queues.length - 1;
+    this.#guess = isLast ? undefined : new BacklogGuess(env, () => this.#countBacklog());
+    group.seats.push(this);
+    group.startedAtMs = env.clock.elapsed();
+  }
+
+  wake(): void {
+    this.#env.wake();
+  }
+
+  isBehind(other: Seat): boolean {
+    return this.#startsBefore(other) > 0;
+  }
+
+  /** Returns how many starts of `other` come before the next of this seat. */
+  #startsBefore(other: Seat): number {
+    if (other.#weight === undefined) return other.#rank < this.#rank ? Infinity : 0;
+    if (other === this) return 0;
+    const tieBreak = other.#rank < this.#rank ? TURN_TOLERANCE : -TURN_TOLERANCE;
+    return Math.max(0, Math.ceil((this.#turn - other.#turn) * other.#weight + tieBreak));
+  }
+
+  /** The group's slots that no handler uses. A delivery that awaits a dependency lends its slot. */
+  get freeSlots(): number {
+    let free = this.#group.order.flow.concurrency;
+    for (const seat of this.#group.seats) {
+      free -= seat.#owner.busySlots();
+      if (seat !== this) free -= seat.#owner.backlog().slotsAwaitingLimit;
+    }
+    return free;
+  }
+
+  /** The slots that the queue's own cap leaves. */
+  get #ownSlots(): number {
+    return this.#env.flow.concurrency - this.#owner.busySlots() - this.#env.tally.withSlot.count;
+  }
+
+  /** The number of slots that this queue could use now. */
+  get #claim(): number {
+    const owner = this.#owner;
+    const ownSlots = this.#ownSlots;
+    if (ownSlots <= 0 || !owner.gate.mayStart) return 0;
+    const { readyRuns } = owner.backlog();
+    if (this.#keepsRateLimit) return ownSlots;
+    const mayHaveBacklog = this.#guess?.isDrained !== true && owner.mayReceive();
+    return Math.min(ownSlots, readyRuns + (mayHaveBacklog ? owner.window().slotsToFill : 0));
+  }
+
+  get #keepsRateLimit(): boolean {
+    return this.#rateClaim.isActive && this.#owner.backlog().size > 0;
+  }
+
+  /** True if the next message to start ignores the order. */
+  get #isRecovering(): boolean {
+    const backlog = this.#owner.backlog();
+    if (backlog.readyRuns === 0 || this.#ownSlots <= 0 || !this.#owner.gate.mayStart) return false;
+    // On SQS and Service Bus, a requeue would use up a delivery, so a held message runs next.
+    const isOverdue = this.#env.choices.atStop === "run" &&
+      this.#env.clock.elapsed() - backlog.readySinceMs >= MAX_HELD_MS;
+    return isOverdue || backlog.nextIsRecovery || this.#owner.gate.probing;
+  }
+
+  /** The claims that go before this seat's next start. */
+  get #claimsAhead(): number {
+    let claims = 0;
+    for (const seat of this.#group.seats) {
+      const startsBefore = this.#startsBefore(seat);
+      if (startsBefore > 0) claims += Math.min(startsBefore, seat.#claim);
+      else if (seat !== this && seat.#isRecovering) claims++;
+    }
+    return claims;
+  }
+
+  /** How many handlers the slots and the rate limits leave for this queue. */
+  get #available(): number {
+    const { gate } = this.#owner;
+    const allowance = gate.limits?.allowance().left ?? Infinity;
+    return Math.min(this.freeSlots, allowance) - this.#claimsAhead;
+  }
+
+  /** Like `#available`, but also within the permits of a shared total cap. */
+  get #startable(): number {
+    const claimsAhead = this.#claimsAhead;
+    // With nothing to leave for others, the backlog applies the rate limits and the cap itself.
+    if (claimsAhead === 0) return this.freeSlots;
+    const holder = this.#env.flow.shared?.max ? this.#owner.backlog().permits!.holder : undefined;
+    return Math.min(this.#available, (holder?.idle(null) ?? Infinity) - claimsAhead);
+  }
+
+  /** The slots for which the queue may hold permits of shared caps. */
+  get unclaimedSlots(): number {
+    return this.#weight ? this.freeSlots : this.freeSlots - this.#claimsAhead;
+  }
+
+  /** Returns true if the worker may start its next handler in a free slot. */
+  mayStart(): boolean {
+    return this.#startable > this.#owner.backlog().slotsAwaitingLimit || this.#isRecovering;
+  }
+
+  started(): void {
+    this.#group.startedAtMs = this.#env.clock.elapsed();
+    this.#heldSinceMs = Infinity;
+    if (this.#weight === undefined) return;
+    // An idle queue saves no turns.
+    for (const seat of this.#group.seats) {
+      if (seat.#turn < this.#turn && seat.#isIdle) seat.#turn = this.#turn;
+    }
+    this.#turn += 1 / this.#weight;
+  }
+
+  get #isIdle(): boolean {
+    return this.#claim === 0;
+  }
+
+  /** How many more handler calls the worker may receive messages for. */
+  get runsToReceive(): number {
+    const owner = this.#owner;
+    const available = this.#available;
+    const prefetchCount = this.#isOutranked ? 0 : owner.prefetchCount();
+    const wanted = Math.ceil(this.#share * (Math.max(0, available) + prefetchCount));
+    const isFailing = owner.gate.probing || owner.isBackingOff();
+    const watches = this.#guess?.isDrained === true && !this.#isGroupStuck && !this.#isOutranked;
+    return Math.max(wanted, Number(isFailing || watches)) - owner.backlog().readyRuns;
+  }
+
+  /** True if a higher queue of a strict order has a backlog that could take every free slot. */
+  get #isOutranked(): boolean {
+    if (this.#weight !== undefined) return false;
+    return this.#available <= 0 && this.#group.seats.some((seat) => {
+      if (seat.#rank >= this.#rank || seat.#guess!.isDrained) return false;
+      return seat.#claim > 0 || seat.#owner.busySlots() >= this.#group.order.flow.concurrency;
+    });
+  }
+
+  /** This queue's part of the starts, among the queues that have work. */
+  get #share(): number {
+    if (this.#weight === undefined) return 1;
+    let total = 0;
+    for (const seat of this.#group.seats) {
+      if (seat === this || !seat.#isIdle) total += seat.#weight!;
+    }
+    return this.#weight / total;
+  }
+
+  /** True if every slot has been busy for a while. An idle worker should then get new messages. */
+  get #isGroupStuck(): boolean {
+    return this.freeSlots <= 0 &&
+      this.#env.clock.elapsed() - this.#group.startedAtMs >= MAX_HELD_MS;
+  }
+
+  /** True if the queue's own cap leaves a slot, but the other queues do not. */
+  get isHeldBack(): boolean {
+    const isBehindClaims = this.#claimsAhead > 0 && this.#startable <= 0;
+    return this.#ownSlots > 0 && (this.freeSlots <= 0 || isBehindClaims);
+  }
+
+  /** True if the worker should requeue what it holds and unsubscribe, until it has room again. */
+  get mustLetGo(): boolean {
+    if (this.#env.clock.elapsed() - this.#heldSinceMs < MAX_HELD_MS) return false;
+    const isWatching = this.#owner.backlog().readyRuns === 0 && this.runsToReceive > 0;
+    return !isWatching && !this.#isRecovering;
+  }
+
+  arrived(messageCount: number): void {
+    this.#guess?.arrived(messageCount);
+  }
+
+  /** Called after each of the worker's passes. */
+  update(): void {
+    this.#updateRateClaim();
+    this.#updateGuess();
+    const { clock } = this.#env;
+    if (!this.isHeldBack) this.#heldSinceMs = Infinity;
+    else if (this.#heldSinceMs === Infinity) this.#heldSinceMs = clock.elapsed();
+    this.#seenRoom = this.#room;
+    for (const seat of this.#group.seats) {
+      if (seat === this || !seat.#wantsRoom) continue;
+      const room = seat.#room;
+      if (room > seat.#seenRoom) seat.wake();
+      else seat.#seenRoom = room;
+    }
+  }
+
+  get #room(): number {
+    return Math.max(0, this.#startable) + Math.max(0, this.#available);
+  }
+
+  /** False for a drained queue that only watches, whose passes would have nothing to do. */
+  get #wantsRoom(): boolean {
+    const owner = this.#owner;
+    return !this.#guess?.isDrained || owner.backlog().size > 0 || owner.requestedCount() === 0;
+  }
+
+  #updateRateClaim(): void {
+    const { limits } = this.#owner.gate;
+    if (limits === undefined || this.#guess === undefined) return;
+    const { readyRuns, limitWaits } = this.#owner.backlog();
+    if (limits.allowance().left === 0 && (readyRuns > 0 || limitWaits.size > 0)) {
+      this.#rateClaim.refused();
+    }
+    if (this.#keepsRateLimit) this.#rateClaim.pauseOtherWorkers();
+  }
+
+  #updateGuess(): void {
+    const owner = this.#owner;
+    const guess = this.#guess;
+    if (guess === undefined) return;
+    const isSubscribed = owner.mayReceive() && !owner.isSubscribing();
+    const askingCount = isSubscribed ? owner.requestedCount() || owner.window().free : 0;
+    // Without an open receive, the worker would not notice a new backlog.
+    if (askingCount === 0 && owner.backlog().size === 0) guess.isDrained = false;
+    guess.asking(Math.min(askingCount, this.#env.flow.concurrency));
+  }
+
+  #countBacklog(): Promise<number> {
+    const backlog = this.#owner.backlog();
+    // A fair queue's count includes the backlog of the keys that are at their caps.
+    const hasCappedKeys = this.#env.flow.byKey?.fair && backlog.size > backlog.readyRuns;
+    return hasCappedKeys ? Promise.resolve(0) : this.#owner.countWaiting();
+  }
+
+  /**
+   * Returns the reason to report if other queues keep this one from starting, and the last time that
+   * any of them started or progressed.
+   */
+  obstacle(ownProgressAtMs: number): { reason: StallReason | undefined; activeAtMs: number } {
+    const group = this.#group;
+    group.progressAtMs = Math.max(group.progressAtMs, ownProgressAtMs);
+    const activeAtMs = Math.max(group.startedAtMs, group.progressAtMs);
+    const isEmpty = this.#guess?.isDrained && this.#owner.backlog().size === 0;
+    if (isEmpty || !this.isHeldBack) return { reason: undefined, activeAtMs };
+    const isStuck = this.freeSlots <= 0 &&
+      this.#env.clock.elapsed() - activeAtMs >= this.#env.options.stallAfterMs;
+    return { reason: isStuck ? "handlersBusy" : "priority", activeAtMs };
+  }
+
+  /** Returns this seat's view of the group's permits. See `GroupPermits.open`. */
+  openPermits(createHolder: (onChange: () => void) => PermitHolder): PermitHolder {
+    return this.#group.permits.open(this, createHolder);
+  }
+}

@@ -65,6 +65,11 @@ export class Prefetch {
     this.count = this.#fixedCount;
   }
 
+  /** The recent mean duration of a run. Undefined before the first, or if `count` does not adapt. */
+  get meanRunMs(): number | undefined {
+    return this.#meanRunMs;
+  }
+
   /** True if prefetched messages may be waiting. The worker then often checks for too many. */
   get wasUsed(): boolean {
     return this.#wasUsed;

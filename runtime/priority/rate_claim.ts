@@ -16,7 +16,7 @@ import { type QueueOrder, yieldLimitOf } from "../api/queue_options.ts";
 import { rateLimitStoreOf } from "../delivery/companion_link.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
-/** The longest pause of a yield limit. The lower queues wait this long after the last refusal. */
+/** The longest pause of a yield limit, which bounds how long it outlasts the queue's messages. */
 const MAX_PAUSE_MS = 2_000;
 
 /** One queue's claim on the rate limits that have no key. Times are by `Clock.elapsed`. */
@@ -27,7 +27,8 @@ export class RateClaim {
   readonly #periodMs: number;
   #untilMs = -Infinity;
   #hasTimer = false;
-  #pausesAgainAtMs = -Infinity;
+  /** The end of the last pause that this queue has stored. */
+  #pausedUntilMs = -Infinity;
 
   constructor(env: DeliveryEnvironment, order: QueueOrder) {
     this.#env = env;
@@ -41,21 +42,32 @@ export class RateClaim {
     return this.#untilMs > -Infinity && this.#env.clock.elapsed() <= this.#untilMs;
   }
 
-  /** Called while the limit keeps a message of the queue from starting. */
-  refused(): void {
-    if (this.#periodMs === Infinity) return;
-    this.#untilMs = this.#env.clock.elapsed() + this.#periodMs;
+  /**
+   * Called while the limit keeps a message of the queue from starting.
+   *
+   * @param waitMs The time until the limit admits a start again.
+   * @param runMs How long the queue's handlers usually take.
+   */
+  refused(waitMs: number, runMs: number): void {
+    const periodMs = this.#periodMs;
+    if (periodMs === Infinity) return;
+    // Slow handlers would free no key within the period, so the claim ends soon after this wait.
+    const forMs = runMs > periodMs ? Math.min(periodMs, waitMs + periodMs / 5) : periodMs;
+    this.#untilMs = Math.max(this.#untilMs, this.#env.clock.elapsed() + forMs);
     if (!this.#hasTimer) this.#wakeAtEnd();
   }
 
   /** Called while the queue makes use of an active claim. */
   pauseOtherWorkers(): void {
     const { queue, clock, companion } = this.#env;
-    if (clock.elapsed() < this.#pausesAgainAtMs) return;
+    const nowMs = clock.elapsed();
+    const forMs = Math.ceil(Math.min(MAX_PAUSE_MS, this.#untilMs - nowMs));
+    // Extending the pause by less is not worth a call.
+    const minGainMs = Math.min(MAX_PAUSE_MS, this.#periodMs) / 10;
+    if (forMs <= 0 || nowMs + forMs < this.#pausedUntilMs + minGainMs) return;
+    this.#pausedUntilMs = nowMs + forMs;
     const limit = yieldLimitOf(queue, this.#order);
     const store = limit?.shared ? rateLimitStoreOf(companion!) : limit?.store;
-    const forMs = Math.min(MAX_PAUSE_MS, Math.ceil(1.25 * this.#periodMs));
-    this.#pausesAgainAtMs = store ? clock.elapsed() + forMs / 5 : Infinity;
     // The limits themselves report a failing store.
     callAsPromise(async () => await store?.pause?.(`${limit!.name}/${limit!.perMs}`, forMs))
       .catch(() => {});

@@ -22,6 +22,7 @@ import type { PermitHolder } from "../delivery/companion_link.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import type { Backlog } from "../flow/backlog.ts";
 import type { Gate } from "../flow/gate.ts";
+import type { Prefetch } from "../flow/prefetch.ts";
 import type { Window } from "../flow/window.ts";
 import { BacklogGuess } from "./backlog_guess.ts";
 import { GroupPermits } from "./group_permits.ts";
@@ -54,7 +55,7 @@ export interface SeatOwner {
   backlog(): Backlog;
   window(): Window;
   busySlots(): number;
-  prefetchCount(): number;
+  prefetch(): Pick<Prefetch, "count" | "meanRunMs">;
   /** True while a delivery waits for a failed dependency. */
   isBackingOff(): boolean;
   /** False if the worker is stopping, or cannot reach the broker. */
@@ -208,7 +209,7 @@ export class Seat {
   get runsToReceive(): number {
     const owner = this.#owner;
     const available = this.#available;
-    const prefetchCount = this.#isOutranked ? 0 : owner.prefetchCount();
+    const prefetchCount = this.#isOutranked ? 0 : owner.prefetch().count;
     const wanted = Math.ceil(this.#share * (Math.max(0, available) + prefetchCount));
     const isFailing = owner.gate.probing || owner.isBackingOff();
     const watches = this.#guess?.isDrained === true && !this.#isGroupStuck && !this.#isOutranked;
@@ -287,8 +288,9 @@ export class Seat {
     const { limits } = this.#owner.gate;
     if (limits === undefined || this.#guess === undefined) return;
     const { readyRuns, limitWaits } = this.#owner.backlog();
-    if (limits.allowance().left === 0 && (readyRuns > 0 || limitWaits.size > 0)) {
-      this.#rateClaim.refused();
+    const { left, waitMs } = limits.allowance();
+    if (left === 0 && (readyRuns > 0 || limitWaits.size > 0)) {
+      this.#rateClaim.refused(waitMs, this.#owner.prefetch().meanRunMs ?? 0);
     }
     if (this.#keepsRateLimit) this.#rateClaim.pauseOtherWorkers();
   }

@@ -317,11 +317,23 @@ const DEFAULT_CHECKS: Readonly<Record<string, DefaultCheck>> = {
     },
   },
   "RunOptions.queues": {
-    value: "the client's queue",
+    value: "the queues in priority, or else the client's queue",
     check: async ({ bq, transport, clock }) => {
       const running = bq.run();
       await clock.advance(0);
       assert.deepEqual(transport.receives.map(({ queue }) => queue), ["shop"]);
+      const ordered = bq.run({ priority: ["paid", "free"] });
+      await clock.advance(0);
+      assert.deepEqual(bq.health().queues.map(({ queue }) => queue), ["shop", "paid", "free"]);
+      await advanceUntilSettled(Promise.all([bq.stop(), running, ordered]), clock);
+    },
+  },
+  "RunOptions.priority": {
+    value: "each queue has its own slots and limits",
+    check: async ({ bq, transport, clock }) => {
+      const running = bq.run({ queues: ["shop", "video"], rateLimit: { max: 2, perMs: 1_000 } });
+      await clock.advance(0);
+      assert.deepEqual(transport.receives.map(({ max }) => max), [2, 2]);
       await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     },
   },

@@ -98,16 +98,6 @@ const SWEEP_RECIPE = recipe("Schedules set at run time");
 
 export const DEPLOYMENTS: readonly Deployment[] = [
   {
-    name: "priority",
-    code: `${CLIENT} const send = work; ${recipe("Priority")}`,
-    hosts: ["deno"],
-    queues: ["urgent", "bulk"],
-    send: (serial, { bq }) =>
-      serial % 4 === 0
-        ? bq.publish("urn:babel:mail:reset", { to: `${serial}` }, { queue: "urgent" })
-        : bq.publish("urn:babel:mail:newsletter", { to: `${serial}` }, { queue: "bulk" }),
-  },
-  {
     name: "transaction",
     code: `${CLIENT}${recipe("Handle, write and publish")}
       await processes.runWorker(bq, { services: [relay] }).finally(() => pool.end());`,

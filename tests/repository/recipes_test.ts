@@ -108,24 +108,6 @@ test(
   { ignore },
 );
 
-test("the priority recipe sends a reset mail while newsletters fill their slots", () => {
-  const program = `${CLIENT}
-    const reset = Promise.withResolvers();
-    const send = (to) => to === "reader" ? reset.promise : reset.resolve(to);
-    for (let n = 0; n < 100; n++) {
-      await bq.publish("urn:babel:mail:newsletter", { to: "reader" }, { queue: "bulk" });
-    }
-    await bq.publish("urn:babel:mail:reset", { to: "ada" }, { queue: "urgent" });
-    reset.promise.then(() => bq.close());
-    ${recipe("Priority")}
-    console.log(JSON.stringify({
-      sentTo: await reset.promise,
-      newsletterQueue: Newsletter.queue,
-      resetQueue: Reset.queue,
-    }));`;
-  return assertPrints(program, { sentTo: "ada", newsletterQueue: "bulk", resetQueue: "urgent" });
-});
-
 test("the fan-out recipe reaches each service, and retries only the one that fails", () => {
   const program = `${CLIENT}${recipe("Fan out")}
     const runs = { billing: [], shipping: [] };

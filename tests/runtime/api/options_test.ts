@@ -221,7 +221,7 @@ test("run() and consume() reject an unknown option, and list the valid ones", as
   await assert.rejects(
     bq.run(untyped({ topic: "shop" })),
     invalidOption(
-      /'topic': unknown option; valid options are queue, queues, concurrency, rateLimit, circuitBreaker, signal, forceSignal$/,
+      /'topic': unknown option; valid options are queue, queues, priority, concurrency, rateLimit, circuitBreaker, signal, forceSignal$/,
     ),
   );
   await assert.rejects(
@@ -535,6 +535,7 @@ const BULLMQ_EQUIVALENTS = {
   attempts: "the handler or client option 'maxAttempts'",
   backoff: "the handler or client option 'retry'",
   jobId: "'messageId'",
+  priority: "a separate queue, and the option 'priority' of run",
 };
 
 for (const [option, advice] of Object.entries(BULLMQ_EQUIVALENTS)) {

@@ -58,7 +58,8 @@ export function due(atMs: number | null | undefined): string {
 /** Formats a worker's state and why it is paused or stalled, such as `paused (circuit open)`. */
 export function workerState({ state, paused, stalled }: FoundWorker): string {
   const reason = paused ?? stalled?.reason;
-  if (state === "working" && reason === "sharedConcurrency") return "limited";
+  const isLimited = reason === "sharedConcurrency" || reason === "priority";
+  if (state === "working" && isLimited) return "limited";
   const name = stalled && state === "working" ? "stalled" : state;
   const text = reason === undefined || reason === "manual" ? name : `${name} (${reason})`;
   return text.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);

@@ -141,7 +141,7 @@ groups:
 
       # Keep the 300 seconds above your longest handler. The excluded reasons are waits that you asked for.
       - alert: QueueStalled
-        expr: max by (cluster, namespace, env, environment, queue, reason) (bq_stalled_seconds{reason!~"manual|batch|rateLimit|sharedConcurrency"}) > 300
+        expr: max by (cluster, namespace, env, environment, queue, reason) (bq_stalled_seconds{reason!~"manual|batch|rateLimit|priority|sharedConcurrency"}) > 300
         annotations:
           summary: Messages of {{ $labels.queue }} wait, and a worker starts none
 

@@ -163,7 +163,7 @@ tests:
           - labels: '{alertname="NoWorkerWorks"}'
             value: 1
 
-  - name: a deploy, a manual pause and a full shared cap raise nothing
+  - name: a deploy, a manual pause, a full shared cap and a wait for a higher queue raise nothing
     interval: 1m
     input_series:
       - series: bq_ok{instance="a"}
@@ -173,6 +173,8 @@ tests:
       - series: bq_stalled_seconds{instance="a",queue="orders",reason="manual"}
         values: 60+60x30
       - series: bq_stalled_seconds{instance="a",queue="orders",reason="sharedConcurrency"}
+        values: 60+60x30
+      - series: bq_stalled_seconds{instance="a",queue="orders",reason="priority"}
         values: 60+60x30
       - series: bq_ok{instance="old"}
         values: 1x5 stale

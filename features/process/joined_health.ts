@@ -74,8 +74,10 @@ function combineQueueHealth(
   const stalls = reports.flatMap(({ stalled }) => stalled ?? []).sort((a, b) =>
     a.sinceMs - b.sinceMs
   );
-  // Alerts ignore a wait for permits, so it must not hide that the thread that holds them hangs.
-  const oldestStall = stalls.find(({ reason }) => reason !== "sharedConcurrency") ?? stalls[0];
+  // Alerts ignore a wait for permits or for a higher queue, so it must not hide a thread that hangs.
+  const oldestStall =
+    stalls.find(({ reason }) => reason !== "sharedConcurrency" && reason !== "priority") ??
+      stalls[0];
   // If all threads are silent, any other reason that they last reported is out of date.
   const stall = oldestStall?.reason === "handlersBusy" ? oldestStall : silenceStall ?? oldestStall;
   const pauseReason = reports.find((report) => report.paused)?.paused;

@@ -108,10 +108,14 @@ const RATE_LIMIT_CURE = "Raise the 'rateLimit' if you can, or wait.";
 const SHARED_CAP_CURE =
   "Raise 'concurrency.shared' if you can, or wait. Use 'bq workers' to see which workers hold " +
   "the permits.";
+const PRIORITY_CURE =
+  "Add workers, raise their concurrency, or wait. To give this queue a share, use weights in " +
+  "'priority'.";
 
 /** The stalls that a configured limit causes, each with its cure. */
 const LIMIT_CURES: Readonly<Partial<Record<StallReason, string>>> = {
   rateLimit: RATE_LIMIT_CURE,
+  priority: PRIORITY_CURE,
   sharedConcurrency: SHARED_CAP_CURE,
 };
 
@@ -339,7 +343,8 @@ function detectStall({ work, nowMs }: Facts): QueueStatus | undefined {
   return {
     ...createStatus("stalled", `Stalled ${details}`, cure),
     ...(reason === "retryAfter" && earliestPauseEnd(culprits)),
-    ...(reason === "sharedConcurrency" && { label: "limited", reason: `Waiting ${details}` }),
+    ...((reason === "sharedConcurrency" || reason === "priority") &&
+      { label: "limited", reason: `Waiting ${details}` }),
     ...(unplannedStalls.length === 0 && { planned: true }),
   };
 }
@@ -502,10 +507,11 @@ function detectBacklog(facts: Facts, causes: readonly QueueStatus[]): QueueStatu
   return isPlanned ? { ...status, planned: true } : status;
 }
 
-/** Returns the cure if a limit holds back the workers, so that more slots would not help. */
+/** Returns the cure if a configured limit or order holds back the workers. */
 function cureOfReachedLimit(live: readonly FoundWorker[]): string | undefined {
   if (live.length === 0) return undefined;
   if (live.every(({ recent }) => recent.isLimited)) return RATE_LIMIT_CURE;
+  if (live.every(({ stalled }) => stalled?.reason === "priority")) return PRIORITY_CURE;
   // Workers take turns with the permits, so one of them may have every slot in use.
   const lacksOnlyPermits = ({ shared, concurrency }: FoundWorker): boolean =>
     shared!.waiting > 0 && shared!.running < concurrency;

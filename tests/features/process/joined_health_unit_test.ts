@@ -101,6 +101,7 @@ test("a queue adds up its threads' permits, and has none without a shared cap", 
 });
 
 const OLD_WAIT: Stall = { reason: "sharedConcurrency", sinceMs: 1_000 };
+const OLD_YIELD: Stall = { reason: "priority", sinceMs: 1_000 };
 const OLD_BLOCK: Stall = { reason: "blocked", sinceMs: 1_000 };
 const OLD_BUSY: Stall = { reason: "handlersBusy", sinceMs: 1_000 };
 const NEW_BUSY: Stall = { reason: "handlersBusy", sinceMs: 9_000 };
@@ -112,6 +113,12 @@ for (
     {
       what: "a thread that hangs, although another has waited longer for its permits",
       stalls: [OLD_WAIT, NEW_BUSY],
+      expected: NEW_BUSY,
+    },
+    { what: "a wait for a higher queue", stalls: [OLD_YIELD], expected: OLD_YIELD },
+    {
+      what: "a thread that hangs, although another has waited longer for a higher queue",
+      stalls: [OLD_YIELD, NEW_BUSY],
       expected: NEW_BUSY,
     },
     {

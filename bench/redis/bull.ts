@@ -1,10 +1,10 @@
 /**
- * BullMQ's side of the Redis benchmark (`redis.bench.ts`), with its default options.
+ * BullMQ's side of the Redis benchmarks, such as `redis.bench.ts`, with its default options.
  *
  * @module
  */
 
-import { Queue, Worker } from "bullmq";
+import { type JobsOptions, Queue, Worker } from "bullmq";
 import {
   countdown,
   dataOf,
@@ -17,11 +17,11 @@ import {
 
 const PAYLOAD: object = dataOf(0);
 
-async function fillQueue(queueName: string, load: Load): Promise<void> {
+async function fillQueue(queueName: string, load: Load, opts: JobsOptions = {}): Promise<void> {
   const { queue } = openQueue(load.port, queueName);
   const data = dataOf(load.pad);
   for (const length of pages(load)) {
-    await queue.addBulk(Array.from({ length }, () => ({ name: "order", data })));
+    await queue.addBulk(Array.from({ length }, () => ({ name: "order", data, opts })));
   }
   await queue.close();
 }
@@ -51,6 +51,14 @@ async function drainQueue(queueName: string, load: Load): Promise<number> {
 export const bullmq: Peer = async (load) => {
   const queueName = `bull-${crypto.randomUUID()}`;
   await fillQueue(queueName, load);
+  return load.count / await drainQueue(queueName, load) * 1_000;
+};
+
+/** Like `bullmq`, but half of the jobs have a higher priority than the others. */
+export const bullmqWithPriorities: Peer = async (load) => {
+  const queueName = `bull-${crypto.randomUUID()}`;
+  const half = { ...load, count: Math.ceil(load.count / 2) };
+  for (const priority of [2, 1]) await fillQueue(queueName, half, { priority });
   return load.count / await drainQueue(queueName, load) * 1_000;
 };
 

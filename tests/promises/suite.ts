@@ -21,6 +21,7 @@ import { runFairTrial } from "./fair.ts";
 import { runJobsTrial } from "./jobs.ts";
 import { assertSurvivesOutage } from "./no_options.ts";
 import { type LedgerBroker, runTrial } from "./play.ts";
+import { runPriorityTrial } from "./priority.ts";
 import { SET_UP_BY_NAME } from "./setups.ts";
 import { runSharedCapsTrial } from "./shared_caps.ts";
 import {
@@ -95,6 +96,11 @@ export async function ledgerTests(
   test(
     `three clients keep to their shared caps, and run each message once: ${capsSetUp}`,
     () => runSharedCapsTrial(capsSetUp, broker()),
+    { ignore, timeoutMs: TIMEOUT_MS, sanitize: false },
+  );
+  test(
+    `two queues share a worker in a strict order, and run each message once: ${setUp}`,
+    () => runPriorityTrial(setUp, broker()),
     { ignore, timeoutMs: TIMEOUT_MS, sanitize: false },
   );
   const companionTrials = {

@@ -58,12 +58,14 @@ export function queueNamesOf(option: Queues | undefined): string[] {
 /**
  * Returns each queue of a run with its options.
  *
+ * @param assertWorks Throws if a queue's options cannot work with the client.
  * @throws {BabelQueueError} `invalid_option`.
  */
 export function resolveQueues(
   queues: Queues,
   priority: Priority | undefined,
   flow: Flow,
+  assertWorks: (resolved: ResolvedQueue) => void,
 ): ResolvedQueue[] {
   const order = priority && resolveOrder(priority, flow);
   const names = queueNamesOf(queues);
@@ -76,14 +78,25 @@ export function resolveQueues(
     );
   }
   return names.map((queue) => {
-    const value = Array.isArray(queues) ? {} : Reflect.get(queues, queue) as number | FlowOptions;
-    const own = typeof value === "object" && value !== null && !Array.isArray(value)
-      ? checkOptions(value, FLOW_CHECKS, `queues.${queue}.`)
-      : (integer(1)(`queues.${queue}`, value), { concurrency: value as number });
-    return order?.queues.includes(queue)
-      ? { queue, flow: resolveMember(queue, own, order), order }
-      : { queue, flow: resolveOwnFlow(queue, own, flow) };
+    const own = Array.isArray(queues) ? {} : ownOptionsOf(queue, Reflect.get(queues, queue));
+    try {
+      const resolved = order?.queues.includes(queue)
+        ? { queue, flow: resolveMember(queue, own, order), order }
+        : { queue, flow: resolveFlow(own, flow) };
+      assertWorks(resolved);
+      return resolved;
+    } catch (error) {
+      throw withQueueName(error, queue, own);
+    }
   });
+}
+
+function ownOptionsOf(queue: string, value: unknown): FlowOptions {
+  if (typeof value === "object" && value !== null && !Array.isArray(value)) {
+    return checkOptions(value as FlowOptions, FLOW_CHECKS, `queues.${queue}.`);
+  }
+  integer(1)(`queues.${queue}`, value);
+  return { concurrency: value as number };
 }
 
 /**
@@ -123,7 +136,7 @@ function resolveMember(queue: string, own: FlowOptions, order: QueueOrder): Flow
         "as its own 'concurrency'. Move the setting out of 'queues'",
     );
   }
-  const flow = resolveOwnFlow(queue, own, order.flow);
+  const flow = resolveFlow(own, order.flow);
   const { concurrency } = order.flow;
   if (flow.concurrency > concurrency) {
     const expected = `at most 'concurrency', which the queues in 'priority' share: ${concurrency}`;
@@ -135,15 +148,13 @@ function resolveMember(queue: string, own: FlowOptions, order: QueueOrder): Flow
   return { ...flow, rateLimits: [...yieldLimits, ...flow.rateLimits] };
 }
 
-/** Like `resolveFlow`, but an error names the queue. */
-function resolveOwnFlow(queue: string, own: FlowOptions, base: Flow): Flow {
-  try {
-    return resolveFlow(own, base);
-  } catch (error) {
-    if (codeOf(error) !== "invalid_option") throw error;
-    const message = messageOf(error).replace("option '", () => `option 'queues.${queue}.`);
-    throw new BabelQueueError("invalid_option", message);
-  }
+/** Gives an error about one of a queue's own options that option's full name. */
+function withQueueName(error: unknown, queue: string, own: FlowOptions): unknown {
+  const message = messageOf(error);
+  const isAboutOwn = Object.keys(own).some((name) => message.includes(`option '${name}`));
+  if (codeOf(error) !== "invalid_option" || !isAboutOwn) return error;
+  const fullMessage = message.replace("option '", () => `option 'queues.${queue}.`);
+  return new BabelQueueError("invalid_option", fullMessage);
 }
 
 function refuseToRun(reason: string): never {

@@ -186,8 +186,8 @@ export function resolveRunOptions(
     queues ?? (priority ? queueNamesOf(priority) : [queue]),
     priority,
     resolveFlow(validated, clientOptions),
+    (resolved) => assertWorks(resolved, clientOptions, transport),
   );
-  for (const resolved of resolvedQueues) assertWorks(resolved, clientOptions, transport);
   const waitMs = Math.max(clientOptions.pollTimeoutMs, MIN_POLL_TIMEOUT_MS);
   return [validated, resolvedQueues.map((resolved) => ({ ...resolved, waitMs }))];
 }

@@ -7,7 +7,8 @@
  * next message to arrive may be the first of a backlog, and ends that state.
  *
  * Each wrong guess keeps slots idle until the count arrives. A steady trickle of messages would cause
- * one after another, so arrivals are ignored for a while after each.
+ * one after another. So for a while after each, an arrival ends the drained state only if a count
+ * confirms it, and no slot waits for that count.
  *
  * @module
  */
@@ -21,11 +22,23 @@ const MARGIN_MS = 10;
 /** The broker may count messages that only other workers can get, as in their partitions. */
 const MAX_WAIT_MS = 1_000;
 
-/** The least time between a count that has found messages and the next. */
+/** The least time between two counts that end no wait. */
 const RECOUNT_MS = 100;
 
 /** The most time that wrong guesses may take, as a fraction. */
-const MAX_WASTED_SHARE = 1 / 30;
+const MAX_WASTED_SHARE = 1 / 100;
+
+/** Bounds the time after a wrong guess, for a broker whose counts are late or refused. */
+const MAX_DOUBT_MS = 30_000;
+
+/** A wait for messages that is being timed. */
+interface Request {
+  readonly sinceMs: number;
+  /** The most messages that the worker has had room for since then. */
+  wanted: number;
+  arrived: number;
+  readonly timers: Deadline[];
+}
 
 /** One queue's guess. Times are by `Clock.elapsed`. */
 export class BacklogGuess {
@@ -33,13 +46,12 @@ export class BacklogGuess {
   readonly #env: DeliveryEnvironment;
   /** Returns the number of waiting messages, or 0 if that would say nothing. */
   readonly #count: () => Promise<number>;
-  /** The request that is being timed, and how many of its messages have yet to arrive. */
-  #request: { missing: number; readonly sinceMs: number; timers: Deadline[] } | undefined;
+  #request: Request | undefined;
   #roundTripMs = 2;
   #nextCountAtMs = -Infinity;
   /** When an arrival last ended the drained state. */
   #guessedAtMs = -Infinity;
-  #ignoresArrivalsUntilMs = -Infinity;
+  #doubtsUntilMs = -Infinity;
 
   constructor(env: DeliveryEnvironment, count: () => Promise<number>) {
     this.#env = env;
@@ -49,7 +61,10 @@ export class BacklogGuess {
   /** Called after each pass, with the number of messages that the worker is asking for or could. */
   asking(messageCount: number): void {
     if (this.isDrained || messageCount <= 0) return this.#stopTiming();
-    if (this.#request) return;
+    if (this.#request) {
+      this.#request.wanted = Math.max(this.#request.wanted, messageCount);
+      return;
+    }
     const { clock, deadlines } = this.#env;
     const sinceMs = clock.elapsed();
     const lateAtMs = Math.max(this.#nextCountAtMs, sinceMs + MARGIN_MS + 2 * this.#roundTripMs);
@@ -57,18 +72,27 @@ export class BacklogGuess {
       deadlines.at(lateAtMs, () => void this.#askBroker()),
       deadlines.at(sinceMs + MAX_WAIT_MS, () => this.#markDrained()),
     ];
-    this.#request = { missing: messageCount, sinceMs, timers };
+    this.#request = { sinceMs, wanted: messageCount, arrived: 0, timers };
   }
 
   arrived(messageCount: number): void {
     const nowMs = this.#env.clock.elapsed();
-    if (this.isDrained && nowMs >= this.#ignoresArrivalsUntilMs) {
+    if (this.isDrained && nowMs >= this.#doubtsUntilMs) {
       this.isDrained = false;
       this.#guessedAtMs = nowMs;
-    }
+    } else if (this.isDrained && nowMs >= this.#nextCountAtMs) void this.#checkForBacklog();
     if (this.#request === undefined) return;
-    this.#request.missing -= messageCount;
-    if (this.#request.missing <= 0) this.#stopTiming();
+    this.#request.arrived += messageCount;
+    if (this.#request.arrived >= this.#request.wanted) this.#stopTiming();
+  }
+
+  async #checkForBacklog(): Promise<void> {
+    this.#nextCountAtMs = this.#env.clock.elapsed() + RECOUNT_MS;
+    const count = await this.#count().catch(() => 0);
+    // One message may be the trickle's next.
+    if (count <= 1) return;
+    this.isDrained = false;
+    this.#env.wake();
   }
 
   async #askBroker(): Promise<void> {
@@ -87,7 +111,7 @@ export class BacklogGuess {
 
   #markDrained(): void {
     const wastedMs = this.#env.clock.elapsed() - this.#request!.sinceMs;
-    this.#ignoresArrivalsUntilMs = this.#guessedAtMs + wastedMs / MAX_WASTED_SHARE;
+    this.#doubtsUntilMs = this.#guessedAtMs + Math.min(MAX_DOUBT_MS, wastedMs / MAX_WASTED_SHARE);
     this.isDrained = true;
     this.#stopTiming();
     this.#env.wake();

@@ -52,7 +52,7 @@ export class RateClaim {
     const periodMs = this.#periodMs;
     if (periodMs === Infinity) return;
     // Slow handlers would free no key within the period, so the claim ends soon after this wait.
-    const forMs = runMs > periodMs ? Math.min(periodMs, waitMs + periodMs / 5) : periodMs;
+    const forMs = runMs > 2 * periodMs ? Math.min(periodMs, waitMs + periodMs / 5) : periodMs;
     this.#untilMs = Math.max(this.#untilMs, this.#env.clock.elapsed() + forMs);
     if (!this.#hasTimer) this.#wakeAtEnd();
   }

@@ -60,7 +60,6 @@ export interface SeatOwner {
   isBackingOff(): boolean;
   /** False if the worker is stopping, or cannot reach the broker. */
   mayReceive(): boolean;
-  isSubscribing(): boolean;
   /** The number of messages that the open receives ask for. */
   requestedCount(): number;
   countWaiting(): Promise<number>;
@@ -134,13 +133,27 @@ export class Seat {
     const ownSlots = this.#ownSlots;
     if (ownSlots <= 0 || !owner.gate.mayStart) return 0;
     const { readyRuns } = owner.backlog();
-    if (this.#keepsRateLimit) return ownSlots;
-    const mayHaveBacklog = this.#guess?.isDrained !== true && owner.mayReceive();
-    return Math.min(ownSlots, readyRuns + (mayHaveBacklog ? owner.window().slotsToFill : 0));
+    return Math.min(ownSlots, readyRuns + (this.#mayHaveBacklog ? owner.window().slotsToFill : 0));
   }
 
+  get #mayHaveBacklog(): boolean {
+    return this.#guess?.isDrained !== true && this.#owner.mayReceive();
+  }
+
+  /** True if the queue keeps the group's rate limit for messages that wait for their key or its cap. */
   get #keepsRateLimit(): boolean {
-    return this.#rateClaim.isActive && this.#owner.backlog().size > 0;
+    if (!this.#rateClaim.isActive || !this.#owner.gate.mayStart) return false;
+    return this.#mayHaveBacklog || this.#holdsMessages;
+  }
+
+  get #holdsMessages(): boolean {
+    return this.#owner.backlog().size > this.#keyedLimitWaits;
+  }
+
+  /** The messages that may be waiting for their key's rate limit, which can take many periods. */
+  get #keyedLimitWaits(): number {
+    const hasKeyedLimit = this.#env.flow.rateLimits.some(({ key }) => key);
+    return hasKeyedLimit ? this.#owner.backlog().limitWaits.size : 0;
   }
 
   /** True if the next message to start ignores the order. */
@@ -158,8 +171,9 @@ export class Seat {
     let claims = 0;
     for (const seat of this.#group.seats) {
       const startsBefore = this.#startsBefore(seat);
-      if (startsBefore > 0) claims += Math.min(startsBefore, seat.#claim);
-      else if (seat !== this && seat.#isRecovering) claims++;
+      if (startsBefore > 0) {
+        claims += seat.#keepsRateLimit ? startsBefore : Math.min(startsBefore, seat.#claim);
+      } else if (seat !== this && seat.#isRecovering) claims++;
     }
     return claims;
   }
@@ -177,12 +191,13 @@ export class Seat {
     // With nothing to leave for others, the backlog applies the rate limits and the cap itself.
     if (claimsAhead === 0) return this.freeSlots;
     const holder = this.#env.flow.shared?.max ? this.#owner.backlog().permits!.holder : undefined;
-    return Math.min(this.#available, (holder?.idle(null) ?? Infinity) - claimsAhead);
+    return Math.min(this.#available, holder ? holder.idle(null) - claimsAhead : Infinity);
   }
 
   /** The slots for which the queue may hold permits of shared caps. */
   get unclaimedSlots(): number {
-    return this.#weight ? this.freeSlots : this.freeSlots - this.#claimsAhead;
+    const ignoresClaims = this.#weight !== undefined || this.#isRecovering;
+    return ignoresClaims ? this.freeSlots : this.freeSlots - this.#claimsAhead;
   }
 
   /** Returns true if the worker may start its next handler in a free slot. */
@@ -202,7 +217,7 @@ export class Seat {
   }
 
   get #isIdle(): boolean {
-    return this.#claim === 0;
+    return this.#claim === 0 && !this.#keepsRateLimit;
   }
 
   /** How many more handler calls the worker may receive messages for. */
@@ -287,20 +302,23 @@ export class Seat {
   #updateRateClaim(): void {
     const { limits } = this.#owner.gate;
     if (limits === undefined || this.#guess === undefined) return;
-    const { readyRuns, limitWaits } = this.#owner.backlog();
+    const hasRefusedMessages = this.#owner.backlog().limitWaits.size > this.#keyedLimitWaits;
     const { left, waitMs } = limits.allowance();
-    if (left === 0 && (readyRuns > 0 || limitWaits.size > 0)) {
+    if (left === 0 && (hasRefusedMessages || this.#claim > 0)) {
       this.#rateClaim.refused(waitMs, this.#owner.prefetch().meanRunMs ?? 0);
     }
-    if (this.#keepsRateLimit) this.#rateClaim.pauseOtherWorkers();
+    // A pause cannot be taken back, so a mere guess of a backlog is not enough for one.
+    const hasWork = this.#holdsMessages || this.#ownSlots <= 0;
+    if (hasWork && this.#keepsRateLimit) this.#rateClaim.pauseOtherWorkers();
   }
 
   #updateGuess(): void {
     const owner = this.#owner;
     const guess = this.#guess;
     if (guess === undefined) return;
-    const isSubscribed = owner.mayReceive() && !owner.isSubscribing();
-    const askingCount = isSubscribed ? owner.requestedCount() || owner.window().free : 0;
+    const askingCount = owner.mayReceive()
+      ? Math.max(owner.requestedCount(), owner.window().free)
+      : 0;
     // Without an open receive, the worker would not notice a new backlog.
     if (askingCount === 0 && owner.backlog().size === 0) guess.isDrained = false;
     guess.asking(Math.min(askingCount, this.#env.flow.concurrency));

@@ -81,9 +81,11 @@ export async function runPriorityTrial(setUp: SetUpName, { url }: RunningBroker)
     handlers.isHolding = true;
   };
 
+  let runAtMs: number;
   try {
     await publish(low, 6);
     await publish(high, HIGH_BACKLOG);
+    runAtMs = performance.now();
     bq.run({ priority: [high, low], concurrency: CONCURRENCY })
       .catch((error: unknown) => errors.push(error));
     await untilFull();
@@ -106,7 +108,7 @@ export async function runPriorityTrial(setUp: SetUpName, { url }: RunningBroker)
     handlers.releaseAll();
     await bq.close();
   }
-  assertHighGoesFirst(high, starts.slice(0, ORDERED_STARTS), receives);
+  assertHighGoesFirst(high, starts.slice(0, ORDERED_STARTS), receives, runAtMs);
   assert.equal(handlers.peak, CONCURRENCY);
   assert.deepEqual(starts.map(({ run }) => run).sort(), ids.map((id) => `${id}, attempt 1`).sort());
   assert.deepEqual(errors, []);
@@ -114,13 +116,21 @@ export async function runPriorityTrial(setUp: SetUpName, { url }: RunningBroker)
 }
 
 /** Asserts that no low message starts, unless the broker was too slow to deliver the high ones. */
-function assertHighGoesFirst(high: string, starts: Start[], receives: Receive[]): void {
+function assertHighGoesFirst(
+  high: string,
+  starts: Start[],
+  receives: Receive[],
+  runAtMs: number,
+): void {
   const index = starts.findIndex(({ queue }) => queue !== high);
   if (index < 0) return;
   const { atMs } = starts[index]!;
-  const waitedMs = receives
-    .filter(({ queue, fromMs }) => queue === high && fromMs < atMs)
-    .reduce((sum, { fromMs, untilMs }) => sum + Math.min(untilMs, atMs) - fromMs, 0);
+  // Until the first start, the worker was also waiting for its subscription.
+  const firstAtMs = starts[0]!.atMs;
+  let waitedMs = firstAtMs - runAtMs;
+  for (const { fromMs, untilMs } of receives.filter(({ queue }) => queue === high)) {
+    waitedMs += Math.max(0, Math.min(untilMs, atMs) - Math.max(fromMs, firstAtMs));
+  }
   assert.ok(
     waitedMs >= SLOW_BROKER_MS,
     `start ${index + 1} was a low message, after waiting only ${waitedMs} ms for high ones`,

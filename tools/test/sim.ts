@@ -8,7 +8,8 @@
  * - `--flow` adds pauses, circuit breakers, rate limits, keys and batches to the workers.
  * - `--features` combines the features that affect a delivery: jobs, claims, limits and failing
  *   stores. Unless `--from` is given, a fifth of these histories have a fair queue, a tenth have
- *   a shared cap, and three in ten use the default `retry.baseMs` and `deadLetter`.
+ *   a shared cap, a tenth have `priority`, and three in ten use the default `retry.baseMs` and
+ *   `deadLetter`.
  *
  * @module
  */

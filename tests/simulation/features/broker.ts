@@ -1,5 +1,6 @@
 /**
- * The broker of the feature simulation. It has one queue, and never loses or duplicates a message.
+ * The broker of the feature simulation. It never loses or duplicates a message. It has one queue, or
+ * several with `priority`, whose items it keeps in one list.
  * `world.brokerKind` decides how it orders messages and counts deliveries.
  *
  * A `Work` describes one message id. Each publish of that id adds a new `Item` to the queue, and
@@ -78,6 +79,10 @@ export class Broker {
     return this.#world.isFair && this.items.values().some(({ crashes }) => crashes >= 2);
   }
 
+  itemsOf(queue: string): Item[] {
+    return [...this.items].filter(({ work }) => work.queue === queue);
+  }
+
   put({ body: paddedBody, key, delayMs = 0 }: Outgoing): void {
     const { byId, works, brokerKind: kind, log } = this.#world;
     const body = withoutPadding(paddedBody);
@@ -89,9 +94,8 @@ export class Broker {
     work.hasArrived = true;
     work.isInLine = false;
     const keyName = typeof key === "string" ? key : work.key;
-    const unit = kind.unit === "partition"
-      ? `partition ${partitionOf(keyName)}`
-      : kind.unit && keyName;
+    const unitName = kind.unit === "partition" ? `partition ${partitionOf(keyName)}` : keyName;
+    const unit = kind.unit && (work.queue === QUEUE ? unitName : `${unitName} of ${work.queue}`);
     const item: Item = { work, body, key: keyName, unit, ...NEW_ITEM_FIELDS };
     if (log.traced) log.step("broker", `gets ${work} ${unit ?? ""} in ${delayMs} ms`);
     // A delayed message takes its position in the queue only when it is due.
@@ -105,6 +109,7 @@ export class Broker {
     const blockedUnits = new Set<string>();
     for (const item of this.items) {
       if (batch.length >= max) break;
+      if (item.work.queue !== consumer.queue) continue;
       const { unit } = item;
       if (unit !== undefined && blockedUnits.has(unit)) continue;
       if (item.state === "ready") batch.push(this.#deliver(item, consumer));
@@ -218,7 +223,7 @@ export class Broker {
     const { work, key, unit } = item;
     const priorCount = item.deliveries++;
     const delivery: Delivery = {
-      queue: QUEUE,
+      queue: work.queue,
       body: work.bytes > 0 ? withFakeLength(work.bytes, item.body) : item.body,
       // The simulation finds a handler's delivery by the identity of this object.
       headers: Object.create(null),

@@ -47,11 +47,10 @@ export class Client {
   isPaused = false;
   isStopping = false;
   stoppedAtMs: number = Infinity;
-  /** True between the events `paused` and `resumed`, as after a 429 or an open circuit breaker. */
-  isGated = false;
   /** True once it has warned that a fair backlog is full. Stays true, as no event follows that. */
   hasWarnedOfFullBacklog = false;
   readonly #world: World;
+  readonly #gatedQueues: Set<string> = new Set();
   /** The deliveries that were unsettled when `stop` was called. */
   #unsettledAtStop: DeliveryRecord[] = [];
   /** The shutdown deadline for handlers. `Infinity` until `stop` is called. */
@@ -87,11 +86,17 @@ export class Client {
     world.workers.push(worker);
     world.log.step(worker.name, worker.isFair ? "starts, fair" : "starts");
     addHandlers(world, worker);
-    void worker.bq.run();
+    const { priority } = world.settings;
+    void worker.bq.run(priority && { priority });
   }
 
   get isWorking(): boolean {
     return this.isAlive && !this.isStopping;
+  }
+
+  /** True between a queue's events `paused` and `resumed`, as after a 429 or an open breaker. */
+  get isGated(): boolean {
+    return this.#gatedQueues.size > 0;
   }
 
   get isPastDeadline(): boolean {
@@ -192,7 +197,8 @@ export class Client {
       log.step(this.name, `${describeEvent(eventDetails as BabelQueueEvent)} ${work ?? ""}`);
     }
     if (work && (event.type === "handled" || event.type === "tickSkipped")) work.isHandled = true;
-    if (event.type === "paused" || event.type === "resumed") this.isGated = event.type === "paused";
+    if (event.type === "paused") this.#gatedQueues.add(event.queue);
+    if (event.type === "resumed") this.#gatedQueues.delete(event.queue);
     this.hasWarnedOfFullBacklog ||= event.type === "warning" && event.code === "fairQueueFull";
     if (event.type === "shutdownTimedOut") this.#recordCutOff();
     if (work && (event.type === "failed" || event.type === "unknown_urn")) {

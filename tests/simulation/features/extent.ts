@@ -1,6 +1,6 @@
 /**
  * Sets how many seeds the feature simulation's tests run, and identifies the features that occur
- * only in the seed ranges for fair queues, fleets and shared caps (see `seeds.ts`).
+ * only in the seed ranges for fair queues, fleets, shared caps and priorities (see `seeds.ts`).
  *
  * @module
  */
@@ -17,5 +17,7 @@ export const isFleetFeature = ({ name, needs }: typeof FEATURES[number]): boolea
   name === "fleet" || needs?.includes("fleet") === true;
 export const isCapFeature = ({ needs }: typeof FEATURES[number]): boolean =>
   needs?.includes("shared cap") === true;
+export const isPriorityFeature = ({ name, needs }: typeof FEATURES[number]): boolean =>
+  name === "priority" || needs?.includes("priority") === true;
 export const isFairFeature = ({ name, needs }: typeof FEATURES[number]): boolean =>
   name === "fair" || needs?.includes("fair") === true;

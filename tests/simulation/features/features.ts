@@ -20,6 +20,7 @@ import {
   addLineOutage,
 } from "./fair.ts";
 import { PartnerError } from "./handlers.ts";
+import { addPriority, addStarvation } from "./priority.ts";
 import { STALL_AFTER_MS } from "./rules/signs_of_life.ts";
 import type { Outage, StoreName } from "./stores.ts";
 import { addFleet, addHangingTenants, addUnequalTenants, capTenants } from "./tenants.ts";
@@ -218,7 +219,7 @@ export const FEATURES: readonly Feature[] = [
   { name: "kill", share: 0.15, add: (world) => replaceWorker(world, (worker) => worker.kill()) },
   { name: "unknown URNs", share: 0.3, add: addUnknownUrns },
   { name: "drops", share: 0.3, needs: ["failures", "unknown URNs"] },
-  { name: "no size", share: 0.25, needs: ["fair"] },
+  { name: "no size", share: 0.25, needs: ["fair", "several queues"] },
   {
     name: "mixed fleet",
     share: 0.3,
@@ -234,6 +235,8 @@ export const FEATURES: readonly Feature[] = [
   { name: "cap change", share: 0.3, needs: ["shared cap"], add: addCapChange },
   { name: "cut off", share: 0.3, needs: ["shared cap"], add: addCutOff },
   { name: "overruns", share: 0.5, needs: ["shared cap"], add: addOverruns },
+  { name: "priority", share: 0, needs: ["several queues"], add: addPriority },
+  { name: "starvation", share: 0.6, needs: ["priority"], add: addStarvation },
 ];
 
 /**
@@ -275,7 +278,10 @@ export function drawFeatures(world: World): void {
     const atMs = world.works.length === 0 ? 0 : chance.pick(burstTimesMs);
     world.addWork(chance.hits(0.75) ? "big" : "small", atMs, chance.pick(durationsMs));
   }
-  const required = drawRequiredFeatures(world);
+  const required = [
+    ...drawRequiredFeatures(world),
+    ...(world.has("several queues") ? ["priority"] : []),
+  ];
   // Some histories get fewer features. Fewer waits then have an excuse, so the checks are stricter.
   const shareFactor = chance.pick([0.3, 1]);
   for (const { name, share, needs, add } of FEATURES) {
@@ -294,6 +300,7 @@ function drawRequiredFeatures(world: World): readonly string[] {
     const others = isFair ? ["fair"] : chance.hits(0.5) ? chance.pick(COMBINATIONS) : [];
     return ["companion", ...chance.pick(CAP_COMBINATIONS), ...others];
   }
+  if (world.has("several queues") && chance.hits(0.4)) return ["rate limit", "shared limit"];
   if (isFleet) return ["fair", "companion", "fleet", ...chance.pick(FLEET_COMBINATIONS)];
   if (isFair) return ["fair", "companion"];
   return chance.hits(0.5) ? chance.pick(COMBINATIONS) : [];
@@ -350,7 +357,12 @@ function addDuplicates(world: World): void {
     const key = keepsKey ? work.key : `twin-${index}`;
     world.plan(
       work.publishAtMs + duplicateDelayMs,
-      () => world.producer.bq.publish(work.urn, work.data, { messageId: work.id!, key }),
+      () =>
+        world.producer.bq.publish(work.urn, work.data, {
+          messageId: work.id!,
+          key,
+          queue: work.queue,
+        }),
     );
   }
 }

@@ -1,6 +1,7 @@
 /**
  * Tests `runtime/` and `features/` together, by simulating combinations of features on fixed seeds.
- * `fair_test.ts` covers the features that need a fair queue, and `caps_test.ts` the shared caps.
+ * `fair_test.ts` covers the features that need a fair queue, `caps_test.ts` the shared caps, and
+ * `priority_test.ts` the order among queues.
  *
  * A _history_ is the run of one seed, and its `seen` labels record what occurred in it. A _rule_ is
  * an invariant that the simulation checks (see `history.ts`). If a history breaks one,
@@ -17,9 +18,22 @@ import { test } from "../../fixtures/harness.ts";
 import { simulate } from "../history.ts";
 import { expectGreen } from "../report.ts";
 import { BROKERS, TIERLESS_BROKERS } from "./brokers.ts";
-import { isCapFeature, isFairFeature, isFleetFeature, SEEDS, SHORT_SEEDS } from "./extent.ts";
+import {
+  isCapFeature,
+  isFairFeature,
+  isFleetFeature,
+  isPriorityFeature,
+  SEEDS,
+  SHORT_SEEDS,
+} from "./extent.ts";
 import { FEATURES } from "./features.ts";
-import { DEFAULTS_OFFSET, FIRST_CAPPED_SEED, FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
+import {
+  DEFAULTS_OFFSET,
+  FIRST_CAPPED_SEED,
+  FIRST_FAIR_SEED,
+  FIRST_FLEET_SEED,
+  FIRST_PRIORITY_SEED,
+} from "./seeds.ts";
 
 const SEEDS_PER_TEST = 1_000;
 
@@ -66,6 +80,7 @@ const REPLAYED_SEEDS = [
   FIRST_FAIR_SEED + 1,
   FIRST_FLEET_SEED,
   FIRST_CAPPED_SEED,
+  FIRST_PRIORITY_SEED,
 ];
 
 for (const seed of REPLAYED_SEEDS) {
@@ -91,7 +106,8 @@ test(
         `state ${state}`
       ),
       ...FEATURES.filter((feature) =>
-        !isFairFeature(feature) && !isFleetFeature(feature) && !isCapFeature(feature)
+        !isFairFeature(feature) && !isFleetFeature(feature) && !isCapFeature(feature) &&
+        !isPriorityFeature(feature)
       )
         .map(({ name }) => `feature ${name}`),
       ...[...BROKERS, ...TIERLESS_BROKERS].map(({ name }) => `broker ${name}`),

@@ -34,12 +34,13 @@ import { Memory } from "./rules/memory.ts";
 import { Progress } from "./rules/progress.ts";
 import { Repeats } from "./rules/repeats.ts";
 import { SignsOfLife } from "./rules/signs_of_life.ts";
+import { Slots } from "./rules/slots.ts";
 import { Starts } from "./rules/starts.ts";
 import { Turns } from "./rules/turns.ts";
 import type { Work } from "./work.ts";
 import { World } from "./world.ts";
 
-const RULES = [Repeats, Starts, Memory, Progress, FinalStates, SignsOfLife, Caps];
+const RULES = [Repeats, Starts, Memory, Progress, FinalStates, SignsOfLife, Caps, Slots];
 const FAIR_RULES = [...RULES, Line, Turns];
 
 /** The interval between calls to each rule's `checkPeriodically`, its periodic check. */
@@ -130,11 +131,11 @@ async function advanceUntil({ time, log, works }: World, isDone: () => boolean):
 
 function publish({ producer: { bq, jobs }, byId }: World, burst: Work[]): Promise<unknown> {
   return Promise.all(burst.map(async (work) => {
-    const { kind, urn, data, key } = work;
+    const { kind, urn, data, key, queue } = work;
     const after = work.parts.map(({ urn, data, key }) => ({ message: urn, data, key }));
     work.id = work.isJob
       ? await jobs!.publish(urn, data, { key, ...(kind === "parent" && { after }) })
-      : await bq.publish(urn, data, { key, ...(work.isCancelable && { cancelable: true }) });
+      : await bq.publish(urn, data, { key, queue, ...(work.isCancelable && { cancelable: true }) });
     byId.set(work.id, work);
   }));
 }

@@ -24,7 +24,18 @@ export const FIRST_FLEET_SEED = 2_000_001;
  */
 export const FIRST_CAPPED_SEED = 3_000_001;
 
+/**
+ * From this seed on, several queues share each worker (`priority`). The workers of every third
+ * history also share a cap. These histories have no fair queue.
+ */
+export const FIRST_PRIORITY_SEED = 4_000_001;
+
+export function hasSharedCap(seed: number): boolean {
+  return seed >= FIRST_PRIORITY_SEED ? seed % 3 === 0 : seed >= FIRST_CAPPED_SEED;
+}
+
 export function hasFairQueue(seed: number): boolean {
+  if (seed >= FIRST_PRIORITY_SEED) return false;
   return seed >= FIRST_CAPPED_SEED ? seed % 5 === 0 : seed >= FIRST_FAIR_SEED;
 }
 
@@ -39,8 +50,9 @@ export function usesDefaults(seed: number): boolean {
 }
 
 /**
- * Yields seeds forever: one with a fleet, one with only a fair queue, one with a shared cap, then
- * seven plain ones. In every third such round, the seeds without a fleet use the default options.
+ * Yields seeds forever: one with a fleet, one with only a fair queue, one with a shared cap, one
+ * with `priority`, then six plain ones. In every third such round, the seeds without a fleet use the
+ * default options.
  */
 export function* mixedSeeds(): Generator<number, never, void> {
   let plainSeed = 1;
@@ -49,6 +61,7 @@ export function* mixedSeeds(): Generator<number, never, void> {
     yield FIRST_FLEET_SEED + offset;
     yield shift + FIRST_FAIR_SEED + offset;
     yield shift + FIRST_CAPPED_SEED + offset;
-    for (let n = 0; n < 7; n++) yield shift + plainSeed++;
+    yield shift + FIRST_PRIORITY_SEED + offset;
+    for (let n = 0; n < 6; n++) yield shift + plainSeed++;
   }
 }

@@ -272,7 +272,8 @@ class SharedLimits implements RateLimitStore {
     this.#grantTimesMs.set(name, grants);
     grants.push(...Array<number>(taken).fill(nowMs));
     if (taken > 0) log.step("limits", `grant ${taken} of ${name}`);
-    this.#world.notifyRules((rule) => rule.granted?.(taken));
+    // A name with `>` is a yield limit, which only carries the pauses of `priority`.
+    if (!name.includes(">")) this.#world.notifyRules((rule) => rule.granted?.(taken));
     const left = max - grants.length;
     return Promise.resolve({ taken, left, waitMs: left > 0 ? 0 : grants[0]! + perMs - nowMs });
   }

@@ -30,7 +30,7 @@ const HAND_OVER_INTERVAL_MS = 1_000;
 
 export function transportOf(world: World, client: Client): Transport {
   const { brokerKind: kind, broker } = world;
-  const supportsSize = world.isFair && !world.has("no size");
+  const supportsSize = (world.isFair || world.has("priority")) && !world.has("no size");
   const noop = (): Promise<void> => Promise.resolve();
   return {
     name: kind.policy.broker,
@@ -54,13 +54,13 @@ export function transportOf(world: World, client: Client): Transport {
       for (const message of messages) broker.put(message);
       return Promise.resolve(messages.map(() => ({ status: "confirmed" })));
     },
-    async size() {
-      const readyCount = [...broker.items].filter(({ state }) => state === "ready").length;
+    async size(queue) {
+      const readyCount = broker.itemsOf(queue).filter(({ state }) => state === "ready").length;
       await client.clock.sleep(client.latencyMs);
       return { ready: readyCount, delayed: 0, inFlight: 0 };
     },
-    subscribe: (_queue, options) =>
-      Promise.resolve(new Consumer(world, client, options).subscription),
+    subscribe: (queue, options) =>
+      Promise.resolve(new Consumer(world, client, queue, options).subscription),
   };
 }
 
@@ -74,6 +74,7 @@ interface PendingReceive {
 /** One subscription. A call takes effect immediately, and its reply arrives after the latency. */
 export class Consumer {
   readonly client: Client;
+  readonly queue: string;
   readonly subscription: Subscription;
   /** True if it may hold several deliveries of one ordering unit, such as a partition or key. */
   readonly runsAhead: boolean;
@@ -91,9 +92,10 @@ export class Consumer {
   /** The maximum number of unsettled deliveries, if the broker enforces one (`keepsWindow`). */
   #window: number;
 
-  constructor(world: World, client: Client, options: SubscribeOptions) {
+  constructor(world: World, client: Client, queue: string, options: SubscribeOptions) {
     const { brokerKind: kind, broker, log } = this.#world = world;
     this.client = client;
+    this.queue = queue;
     this.#options = options;
     this.#window = options.window ?? options.prefetch;
     this.runsAhead = kind.runsAhead === "always" ||
@@ -127,9 +129,11 @@ export class Consumer {
     const { broker, time, log } = this.#world;
     time.schedule(HAND_OVER_INTERVAL_MS, () => {
       if (!this.client.isAlive || !broker.consumers.has(this)) return;
-      const items = [...broker.items];
+      const items = broker.itemsOf(this.queue);
       const shouldHandOver = !items.some(({ state }) => state === "ready") &&
-        [...broker.consumers].some((other) => other.#pendingReceives.length > 0);
+        [...broker.consumers].some((other) =>
+          other.queue === this.queue && other.#pendingReceives.length > 0
+        );
       const leftovers = items.filter(({ state, taken }) =>
         state === "left" && taken!.consumer === this
       );

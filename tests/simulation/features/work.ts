@@ -16,6 +16,7 @@ export class Work {
   readonly n: number;
   readonly tenant: Tenant;
   kind: WorkKind = "plain";
+  queue: string;
   publishAtMs: number;
   key: string;
   /** How long its handler takes. */
@@ -67,9 +68,10 @@ export class Work {
   /** True if its job has no final state, because a companion outage outlasted its worker. */
   isLeftWaiting = false;
 
-  constructor(n: number, tenant: Tenant, publishAtMs: number, durationMs: number) {
+  constructor(n: number, tenant: Tenant, queue: string, publishAtMs: number, durationMs: number) {
     this.n = n;
     this.tenant = tenant;
+    this.queue = queue;
     this.key = `key-${n}`;
     this.publishAtMs = publishAtMs;
     this.durationMs = durationMs;

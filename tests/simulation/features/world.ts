@@ -9,13 +9,21 @@
 import type { BabelQueueEvent, BabelQueueOptions } from "@bq/core";
 import type { Settlement } from "@bq/core/transport";
 import type { SharedCaps } from "../../../runtime/api/flow_options.ts";
+import type { Priority } from "../../../runtime/api/queue_options.ts";
 import { Chance } from "../chance.ts";
 import { Log } from "../log.ts";
 import { Time } from "../time.ts";
 import { Broker, type DeliveryRecord } from "./broker.ts";
 import { type BrokerKind, BROKERS, FAIR_BROKERS, TIERLESS_BROKERS } from "./brokers.ts";
 import type { Client } from "./client.ts";
-import { FIRST_CAPPED_SEED, FIRST_FLEET_SEED, hasFairQueue, usesDefaults } from "./seeds.ts";
+import {
+  FIRST_CAPPED_SEED,
+  FIRST_FLEET_SEED,
+  FIRST_PRIORITY_SEED,
+  hasFairQueue,
+  hasSharedCap,
+  usesDefaults,
+} from "./seeds.ts";
 import { Stores } from "./stores.ts";
 import { type Tenant, Work } from "./work.ts";
 
@@ -44,6 +52,8 @@ export interface Settings {
   perKey?: { readonly perKey: number; readonly lookAhead: number };
   /** The option `concurrency.shared` of new workers. The key is the tenant. */
   shared?: SharedCaps;
+  /** The option `priority`. Without it, the only queue is `QUEUE`. */
+  priority?: Priority;
   /** The chance that a new worker has the option `fair`. If above 0, the first worker has it. */
   fairShare?: number;
   /** The number of workers at the start. If absent, it is drawn at random. */
@@ -150,7 +160,8 @@ export class World {
     this.log = new Log(this.time, isTraced);
     this.isFair = hasFairQueue(seed);
     this.isFleet = seed >= FIRST_FLEET_SEED && seed < FIRST_CAPPED_SEED;
-    if (seed >= FIRST_CAPPED_SEED) this.features.add("shared cap");
+    if (hasSharedCap(seed)) this.features.add("shared cap");
+    if (seed >= FIRST_PRIORITY_SEED) this.features.add("several queues");
     this.usesDefaults = usesDefaults(seed);
     const brokers = this.usesDefaults ? [...BROKERS, ...TIERLESS_BROKERS] : BROKERS;
     this.brokerKind = chance.pick(this.isFair ? FAIR_BROKERS : brokers);
@@ -177,7 +188,7 @@ export class World {
   }
 
   addWork(tenant: Tenant, publishAtMs: number, durationMs: number): Work {
-    const work = new Work(this.works.length, tenant, publishAtMs, durationMs);
+    const work = new Work(this.works.length, tenant, QUEUE, publishAtMs, durationMs);
     this.works.push(work);
     this.tenants.add(tenant);
     return work;

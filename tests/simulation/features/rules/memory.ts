@@ -32,7 +32,9 @@ export class Memory implements Rule {
     // A sweep estimates body sizes from recent messages. If sizes are mixed, it may therefore
     // receive a whole batch of large bodies, so the bound does not apply.
     if (this.#world.isFair && this.#world.works.some(({ bytes }) => bytes === 0)) return;
-    const heldBytes = [...client.held.values()].reduce((sum, taken) => sum + taken.work.bytes, 0);
+    // Each queue has its own bounds, also in `priority`.
+    const held = [...client.held.values()].filter((taken) => taken.work.queue === work.queue);
+    const heldBytes = held.reduce((sum, taken) => sum + taken.work.bytes, 0);
     const slotBytes = concurrency * batchSize * work.bytes;
     const windowBytes = Math.max(
       slotBytes + MAX_PREFETCH_BYTES,

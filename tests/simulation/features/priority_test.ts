@@ -1,0 +1,52 @@
+/**
+ * Tests the option `priority` (`runtime/priority/`) by running the feature simulation on fixed seeds.
+ * `rules/slots.ts` checks that the queues keep to their shared slots, `rules/starts.ts` and
+ * `rules/caps.ts` that they keep to their limits, and `rules/progress.ts` that free slots are used.
+ * A history ends only when every message has.
+ *
+ * If a seed breaks a rule, `expectGreen` throws an error with the trace and the command that
+ * replays it.
+ *
+ * @module
+ * @level short
+ * @slow
+ */
+
+import assert from "node:assert/strict";
+import { test } from "../../fixtures/harness.ts";
+import { expectGreen } from "../report.ts";
+import { BROKERS } from "./brokers.ts";
+import { SEEDS, SHORT_SEEDS } from "./extent.ts";
+import { FIRST_PRIORITY_SEED } from "./seeds.ts";
+
+const SEEDS_PER_TEST = 250;
+const SHORT_RUN_PRIORITY_SEEDS = 60;
+const PRIORITY_SEEDS = SEEDS <= SHORT_SEEDS ? SHORT_RUN_PRIORITY_SEEDS : Math.ceil(SEEDS / 20);
+
+const COVERED_FEATURES = ["starvation", "key cap", "total cap", "shared limit", "batches", "kill"];
+
+for (let offset = 0; offset < PRIORITY_SEEDS; offset += SEEDS_PER_TEST) {
+  const firstSeed = FIRST_PRIORITY_SEED + offset;
+  const lastSeed = FIRST_PRIORITY_SEED + Math.min(PRIORITY_SEEDS, offset + SEEDS_PER_TEST) - 1;
+  test(
+    `every rule holds for seeds ${firstSeed} to ${lastSeed}, which order queues on every broker, alone and with shared limits`,
+    async () => {
+      const unseenLabels = new Set([
+        ...COVERED_FEATURES.map((name) => `feature ${name}`),
+        ...BROKERS.map(({ name }) => `broker ${name}`),
+        "several queues fill the slots",
+      ]);
+      for (let seed = firstSeed; seed <= lastSeed; seed++) {
+        for (const label of (await expectGreen(seed, "features")).seen) unseenLabels.delete(label);
+      }
+      assert.deepEqual([...unseenLabels], [], `no seed covers: ${[...unseenLabels].join(", ")}`);
+    },
+    { timeoutMs: 900_000 },
+  );
+}
+
+for (const seed of [4_000_068, 4_500_063]) {
+  test(`a message that ignores the order still asks for a permit of the total cap: seed ${seed}`, async () => {
+    await expectGreen(seed, "features");
+  });
+}

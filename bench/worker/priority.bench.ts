@@ -23,7 +23,7 @@ import { countdown, dataOf, perSecond, URN } from "../support/load.ts";
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
-const [ROUNDS, COUNT] = roundsAndJobs(5, 10_000);
+const [ROUNDS, COUNT] = roundsAndJobs(7, 30_000);
 const CONCURRENCY = 50;
 const URGENT_URN = "urn:babel:bench:urgent";
 const TRICKLE_INTERVAL_MS = 20;

@@ -9,7 +9,8 @@
  * - The second asserts the exact broker and store calls of each operation.
  *
  * Both also run with `fair`, which must not move any message to its backlog. A third test counts
- * the calls that `fair` adds. They run once more with shared caps and a shared rate limit.
+ * the calls that `fair` adds. They run once more with shared caps and a shared rate limit, and once
+ * behind an idle queue of higher `priority`.
  *
  * @module
  * @level unit
@@ -120,7 +121,12 @@ const CALLS_WITH_SHARED = {
   tick: { ...CALLS.tick, ...ONE_START },
 };
 
-const CALLS_BY_VARIANT = { plain: CALLS, fair: CALLS_WITH_FAIR, shared: CALLS_WITH_SHARED };
+const CALLS_BY_VARIANT = {
+  plain: CALLS,
+  fair: CALLS_WITH_FAIR,
+  shared: CALLS_WITH_SHARED,
+  priority: CALLS,
+};
 
 /** What the option `fair` adds to a minute without a backlog. */
 const FAIR_CALLS = { idle: { "companion.claim": 59 }, busy: { "broker.size": 120 } };
@@ -135,7 +141,8 @@ const SETUPS = Object.entries(BROKERS).flatMap(([name, traits]): Setup[] => {
   const plain = { name, traits, variant: "plain" } as const;
   const fair = { name: `${name}, fair`, traits, variant: "fair" } as const;
   const shared = { name: `${name}, shared limits`, traits, variant: "shared" } as const;
-  return name === "Kafka" ? [plain, shared] : [plain, fair, shared];
+  const priority = { name: `${name}, priority`, traits, variant: "priority" } as const;
+  return name === "Kafka" ? [plain, shared, priority] : [plain, fair, shared, priority];
 });
 
 async function withService(
@@ -228,7 +235,7 @@ for (const { name, ...setup } of SETUPS) {
               ),
           );
         }
-        void bq.run();
+        await service.run(bq);
         await clock.advance(0);
         workers.push(bq);
         if (workers.length > 2) void workers.shift()!.close();
@@ -302,9 +309,9 @@ for (const { name, ...setup } of SETUPS) {
         const { clock } = service;
         const bq = service.client();
         const jobs = service.jobs.get(bq)!;
-        void bq.run();
+        await service.run(bq);
         await service.publishFailingJob(bq, "retried");
-        await clock.advance(MINUTE + 10 * SECOND);
+        await clock.advance(MINUTE + 10 * SECOND - clock.elapsed());
         /** Returns an operation's calls, minus an idle worker's calls in the same time. */
         const callsOf = async (operation: () => Promise<unknown>) => {
           const measure = async (work?: () => Promise<unknown>) => {
@@ -354,7 +361,7 @@ for (const { name, traits } of SETUPS.filter(({ variant }) => variant === "fair"
       await withService({ traits, variant }, (service) =>
         service.tenant.run("north", async () => {
           const bq = service.client();
-          void bq.run();
+          await service.run(bq);
           for (let n = 0; n < running; n++) {
             await bq.publish(WORK, service.data("long", 3 * MINUTE));
           }

@@ -36,11 +36,12 @@ export const JOB = "urn:babel:shop:job";
 export const SECOND = 1_000;
 export const MINUTE = 60_000;
 
-export type Variant = "plain" | "fair" | "shared";
+export type Variant = "plain" | "fair" | "shared" | "priority";
 
 /** The options that limit the workers. The service's load reaches none of these limits. */
 const LIMITS: Record<Variant, BabelQueueOptions> = {
   plain: { concurrency: 10 },
+  priority: { concurrency: 10 },
   fair: { concurrency: { max: 10, key: ({ data }) => data.owner, fair: true } },
   shared: {
     concurrency: { max: 10, key: ({ data }) => data.owner, shared: { max: 20, perKey: 10 } },
@@ -137,6 +138,14 @@ export class Service {
     });
     this.jobs.set(bq, jobs);
     return bq;
+  }
+
+  /** Starts an instance's worker. With `priority`, an idle queue is ahead of the service's own. */
+  async run(bq: BabelQueue): Promise<void> {
+    if (this.#variant !== "priority") return void bq.run();
+    void bq.run({ priority: ["urgent", "default"] });
+    // The worker first has to learn that the higher queue is empty.
+    await this.clock.advance(100);
   }
 
   /** Makes a job of the current tenant fail, and discards its events. Needs a running worker. */

@@ -3,8 +3,8 @@
  * even between two receives, or a lower queue would run whenever this one awaits its messages.
  *
  * A long poll never says that a queue is empty. So if requested messages take longer than a few round
- * trips, the broker is asked for a count. At 0, or after `MAX_WAIT_MS`, the queue is _drained_. The
- * next message to arrive may be the first of a backlog, and ends that state.
+ * trips, the broker is asked for a count. Once that many have arrived, or after `MAX_WAIT_MS`, the
+ * queue is _drained_. The next message may be the first of a backlog, and ends that state.
  *
  * Each wrong guess keeps slots idle until the count arrives. A steady trickle of messages would cause
  * one after another. So for a while after each, an arrival ends the drained state only if a count
@@ -22,6 +22,9 @@ const MARGIN_MS = 10;
 /** The broker may count messages that only other workers can get, as in their partitions. */
 const MAX_WAIT_MS = 1_000;
 
+/** Replaces `MAX_WAIT_MS` for a counted backlog at the start, when subscribing may take seconds. */
+const MAX_FIRST_WAIT_MS = 5_000;
+
 /** The least time between two counts that end no wait. */
 const RECOUNT_MS = 100;
 
@@ -37,6 +40,8 @@ interface Request {
   /** The most messages that the worker has had room for since then. */
   wanted: number;
   arrived: number;
+  /** The value of `arrived` once all that the broker last counted is here. */
+  counted?: number;
   readonly timers: Deadline[];
 }
 
@@ -47,6 +52,8 @@ export class BacklogGuess {
   /** Returns the number of waiting messages, or 0 if that would say nothing. */
   readonly #count: () => Promise<number>;
   #request: Request | undefined;
+  /** True until the first message arrives, or the queue is first drained. */
+  #isStarting = true;
   #roundTripMs = 2;
   #nextCountAtMs = -Infinity;
   /** When an arrival last ended the drained state. */
@@ -70,12 +77,13 @@ export class BacklogGuess {
     const lateAtMs = Math.max(this.#nextCountAtMs, sinceMs + MARGIN_MS + 2 * this.#roundTripMs);
     const timers = [
       deadlines.at(lateAtMs, () => void this.#askBroker()),
-      deadlines.at(sinceMs + MAX_WAIT_MS, () => this.#markDrained()),
+      deadlines.at(sinceMs + MAX_WAIT_MS, () => this.#giveUp()),
     ];
     this.#request = { sinceMs, wanted: messageCount, arrived: 0, timers };
   }
 
   arrived(messageCount: number): void {
+    this.#isStarting = false;
     const nowMs = this.#env.clock.elapsed();
     if (this.isDrained && nowMs >= this.#doubtsUntilMs) {
       this.isDrained = false;
@@ -84,6 +92,7 @@ export class BacklogGuess {
     if (this.#request === undefined) return;
     this.#request.arrived += messageCount;
     if (this.#request.arrived >= this.#request.wanted) this.#stopTiming();
+    else if (this.#request.arrived === this.#request.counted) this.#markDrained();
   }
 
   async #checkForBacklog(): Promise<void> {
@@ -100,16 +109,29 @@ export class BacklogGuess {
     const request = this.#request;
     const askedAtMs = clock.elapsed();
     const count = await this.#count().catch(() => undefined);
-    this.#roundTripMs = Math.min(clock.elapsed() - askedAtMs, RECOUNT_MS);
+    // One slow count, such as the first, says little about the next receive.
+    this.#roundTripMs = Math.min(
+      clock.elapsed() - askedAtMs,
+      2 * this.#roundTripMs + 1,
+      RECOUNT_MS,
+    );
     if (count !== 0) this.#nextCountAtMs = clock.elapsed() + RECOUNT_MS;
     if (request === undefined || request !== this.#request) return;
     if (count === 0) return this.#markDrained();
     // If the broker cannot count, only `MAX_WAIT_MS` ends the wait.
     if (count === undefined) return;
+    request.counted = request.arrived + count;
     request.timers.push(deadlines.at(this.#nextCountAtMs, () => void this.#askBroker()));
   }
 
+  #giveUp(): void {
+    const { sinceMs, counted, timers } = this.#request!;
+    if (!this.#isStarting || counted === undefined) return this.#markDrained();
+    timers.push(this.#env.deadlines.at(sinceMs + MAX_FIRST_WAIT_MS, () => this.#markDrained()));
+  }
+
   #markDrained(): void {
+    this.#isStarting = false;
     const wastedMs = this.#env.clock.elapsed() - this.#request!.sinceMs;
     this.#doubtsUntilMs = this.#guessedAtMs + Math.min(MAX_DOUBT_MS, wastedMs / MAX_WASTED_SHARE);
     this.isDrained = true;

@@ -111,6 +111,19 @@ test("a trickle of 50 urgent messages a second leaves the low queue 90 % of its 
     assert.ok(length >= 1_800, `${length} free messages started`);
   }));
 
+test("a higher queue's backlog goes first, even if subscribing to it takes three seconds", () =>
+  withFleet(async (fleet) => {
+    await fill(fleet, { paid: 100, free: 100 });
+    const { bq, work } = fleet.member({});
+    const subscribe = bq.transport.subscribe!.bind(bq.transport);
+    bq.transport.subscribe = async (queue, options) => {
+      if (queue === "paid") await fleet.clock.sleep(3_000);
+      return subscribe(queue, options);
+    };
+    void bq.handle(URN, work).run(STRICT);
+    assert.deepEqual(await startsDuring(fleet, 3_950), { paid: 40 });
+  }));
+
 test("a burst that follows a single urgent message still goes first", () =>
   withFleet(async (fleet) => {
     await fill(fleet, { free: 400 });

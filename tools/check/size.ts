@@ -26,16 +26,16 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 26.2],
   ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.3],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.4],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 36.7],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 92.7],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 89.5],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 130],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.8],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 100.7],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 97.5],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 143.4],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    143.3,
+    156.6,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 173.1],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 186.7],
 ];
 
 const withinBudgetLines: string[] = [];

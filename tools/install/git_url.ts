@@ -16,7 +16,8 @@ import { checkNestjsFromGitUrl } from "./nestjs.ts";
 import { CLIENTS, HANDLED_OUTPUT } from "./programs.ts";
 import { Project, type Setup } from "./project.ts";
 
-const MAX_MEGABYTES = 30;
+/** Bun installs the whole repository, half of which is tests, so this budget grows with them. */
+const MAX_MEGABYTES = 31;
 
 /** Runs the checks against the local git repository at the path `repository`. */
 export async function checkGitUrl(

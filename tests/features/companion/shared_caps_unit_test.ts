@@ -207,6 +207,27 @@ test("the cap holds through an outage of 22 s, even if the store comes back empt
     assert.equal(bq.health().ok, true);
   }));
 
+test("workers that have already reported a full cap also warn when its store fails", () =>
+  withFleet(async (fleet) => {
+    const options = { concurrency: { max: 4, shared: { max: 2 } }, stallAfterMs: 3_000 };
+    const holding = fleet.start(options);
+    await fleet.publish(2, () => ({ ms: 35_000 }));
+    await fleet.clock.advance(100);
+    const waiting = fleet.start(options);
+    await fleet.publish(10, () => ({ ms: 200 }));
+    await fleet.clock.advance(6_000);
+
+    const { network } = fleet;
+    fleet.network = () => Promise.reject(new Error("connection refused"));
+    await fleet.clock.advance(22_000);
+    fleet.network = network;
+    const stallsOf = ({ seen }: typeof holding) =>
+      seen.of("stalled").map(({ level, reason }) => `${level} ${reason}`);
+    assert.deepEqual(stallsOf(waiting), ["info sharedConcurrency", "warn rateLimitStore"]);
+    assert.deepEqual(stallsOf(holding), ["warn blocked", "warn rateLimitStore"]);
+    await fleet.clock.advance(20_000);
+  }));
+
 test("an unreadable record holds up its cap for 15 s, and is then replaced", () =>
   withFleet(async (fleet) => {
     fleet.start(ONE_AT_A_TIME);

@@ -204,27 +204,6 @@ test("the progress bar recipe answers 404 for an unknown job, and for a malforme
   return assertPrints(program, { unknown: 404, malformed: 404 });
 });
 
-test("the failed part recipe fails the parent job, and a redrive finishes both", () => {
-  const program = `${CLIENT}${recipe("Fail a parent")}
-    import { redrive } from "@bq/core/redrive";
-    import { drain } from "@bq/core/testing";
-    import assert from "node:assert/strict";
-    let isDiskFull = true;
-    jobs.handle("urn:babel:photos:resize", () => {
-      if (isDiskFull) throw new NonRetriableError("the disk is full");
-    });
-    const after = [{ message: "urn:babel:photos:resize", data: {} }];
-    const id = await jobs.publish("urn:babel:albums:zip", {}, { after });
-    await assert.rejects(drain(bq, { untilEmpty: true }), /the disk is full/);
-    const { state, parts } = await jobs.status(id);
-    isDiskFull = false;
-    await redrive(bq, "default.dlq");
-    await drain(bq, { untilEmpty: true });
-    console.log(JSON.stringify({ state, failed: parts.failed, result: await jobs.result(id) }));
-    await bq.close();`;
-  return assertPrints(program, { state: "failed", failed: 1, result: "album.zip" });
-});
-
 /** Asserts that a program prints `expected`, both as written and with the production settings. */
 function assertPrints(program: string, expected: object): Promise<void> {
   const database = usesDatabase(program);

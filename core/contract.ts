@@ -18,6 +18,9 @@ export const SOURCE_LANG = "node" as const;
  */
 export const BIGINT_MARK = "bq_bigint";
 
+/** The member of `meta` that names the parts for which a parent job waits. Contract: C31. */
+export const PARTS_MEMBER = "bq_parts";
+
 /** The queue of a new message whose queue is missing or empty. Contract: C89, C94. */
 export const DEFAULT_QUEUE = "default";
 

@@ -6,7 +6,7 @@
  */
 
 import { trimAscii } from "./blank.ts";
-import { BIGINT_MARK, CORE_META, DEFAULT_QUEUE, FORBIDDEN_META } from "./contract.ts";
+import { BIGINT_MARK, CORE_META, DEFAULT_QUEUE, FORBIDDEN_META, PARTS_MEMBER } from "./contract.ts";
 import { BabelQueueError, EnvelopeKeyError } from "./errors.ts";
 import { isObject } from "./fold.ts";
 import { applyToJson, escapePointerKey } from "./json.ts";
@@ -82,8 +82,10 @@ export function checkedExtensions(
       }`,
     );
   }
-  if (!Object.hasOwn(extensions, BIGINT_MARK)) return extensions;
-  // A handler has passed its own message's `meta` on. The mark does not describe the new message.
-  const { [BIGINT_MARK]: _, ...others } = extensions;
+  if (!Object.hasOwn(extensions, BIGINT_MARK) && !Object.hasOwn(extensions, PARTS_MEMBER)) {
+    return extensions;
+  }
+  // A handler has passed its own message's `meta` on. These two do not describe the new message.
+  const { [BIGINT_MARK]: _mark, [PARTS_MEMBER]: _parts, ...others } = extensions;
   return others;
 }

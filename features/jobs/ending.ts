@@ -18,6 +18,7 @@ import {
   toErrorFields,
 } from "./record_format.ts";
 import type { Records } from "./record_store.ts";
+import { isOwnedBy } from "./split_messages.ts";
 import { belongsToOtherStart } from "./starts.ts";
 
 /** A message that will not be delivered again unless someone resends it. */
@@ -27,6 +28,8 @@ export interface EndedMessage {
   readonly urn?: string | undefined;
   /** The message's `meta.bq_version`, or `""` if it has none. See `starts.ts`. */
   readonly messageVersion: string;
+  /** The message's `meta.bq_parts`, if it has one. See `split_messages.ts`. */
+  readonly seed?: string | undefined;
   readonly error: unknown;
 }
 
@@ -40,7 +43,7 @@ export interface EndedMessage {
 export async function failJobOfMessage(
   records: Records,
   groups: Groups,
-  { id, queue, urn, messageVersion, error }: EndedMessage,
+  { id, queue, urn, messageVersion, seed, error }: EndedMessage,
   retention?: Retention,
   batchKey?: object,
 ): Promise<boolean> {
@@ -52,7 +55,7 @@ export async function failJobOfMessage(
       // The same id can be on two queues, or be reused. So the record must match the message's
       // queue, its URN if both are known, and its version if the record has one.
       isSameJob = record?.queue === queue && (!urn || !record.urn || record.urn === urn) &&
-        !belongsToOtherStart(record, { messageVersion });
+        !belongsToOtherStart(record, { messageVersion }) && isOwnedBy(record, { seed });
       wasUnfinished = isSameJob && !isFinal(record!.state);
       if (!wasUnfinished) return undefined;
       const failedRecord = { ...record!, state: "failed", updatedAtMs: records.now() } as const;

@@ -17,6 +17,7 @@ import type { Link } from "../companion/link.ts";
 import { CALL_TIMEOUT_MS } from "../companion/store/store_calls.ts";
 import { versionOf } from "../companion/timers/versions.ts";
 import type { EndedMessage } from "./ending.ts";
+import { seedOf } from "./split_messages.ts";
 
 /** The longest that a message waits for its write, and also the interval between retries. */
 const WRITE_WAIT_MS = 1_000;
@@ -58,6 +59,7 @@ export class MessageEnds {
       queue,
       urn: identity.urn,
       messageVersion: versionOf(body),
+      seed: seedOf(body),
       error,
     };
     const { calls, host: { clock } } = this.#link;

@@ -53,13 +53,18 @@ export interface Group {
   /** The count and bit set of the failed parts. Groups stored by release 0.7.0 have neither. */
   readonly failed?: number;
   readonly failedBits?: string | undefined;
-  /** How long the parent waits for its parts. Missing in groups stored by 0.7.0. */
-  readonly deadlineMs?: number;
+  /**
+   * How long the parent waits for its parts, if its publisher has chosen that. Releases 0.8.0 to
+   * 0.18.0 stored the default too.
+   */
+  readonly deadlineMs?: number | undefined;
   /**
    * If the parent's message has already arrived, it waits for redriven parts until this time.
    * Release 0.8.0 stored the field in every group.
    */
   readonly deadlineAtMs?: number | undefined;
+  /** Set if a worker created the parts. It identifies the message that the worker had received. */
+  readonly splitFrom?: { readonly consumer: string; readonly createdAtMs: number | null };
 }
 
 /** The stored state of a job. Times are Unix milliseconds. */

@@ -16,6 +16,11 @@ import { queryStoreRows } from "../../../internal/sql/names.ts";
  * server keeps every distinct statement that it has prepared.
  */
 const MAX_ROWS = 512;
+/**
+ * Maximum bytes of values per statement, unless one row is larger. MySQL and MariaDB close the
+ * connection if a statement exceeds `max_allowed_packet`, which on MariaDB is 16 MiB by default.
+ */
+const MAX_BYTES = 2_097_152;
 
 const encoder: TextEncoder = new TextEncoder();
 const decoder: TextDecoder = new TextDecoder("utf-8", { ignoreBOM: true });
@@ -34,18 +39,6 @@ export function textOf(value: unknown): string {
 export function compareBytes(left: Uint8Array, right: Uint8Array): number {
   const mismatch = left.findIndex((byte, index) => byte !== right[index]);
   return mismatch < 0 ? left.length - right.length : left[mismatch]! - (right[mismatch] ?? -1);
-}
-
-/** Splits items into chunks whose sizes are powers of two, largest first. */
-export function* powerOfTwoChunks<T>(
-  items: readonly T[],
-  maxSize: number = MAX_ROWS,
-): Generator<T[]> {
-  for (let start = 0; start < items.length;) {
-    const size = Math.min(maxSize, 2 ** Math.floor(Math.log2(items.length - start)));
-    yield items.slice(start, start + size);
-    start += size;
-  }
 }
 
 /** The values of a row, by column. */
@@ -89,7 +82,7 @@ export class SqlTable {
     const alias = this.#dialect === "mysql" ? "" : " AS earlier";
     const insert = `INSERT INTO ${this.name}${alias} (${columns.join(", ")})`;
     let writtenCount = 0;
-    for (const chunk of powerOfTwoChunks(rows.toSorted((a, b) => compareBytes(a.id, b.id)))) {
+    for (const chunk of statementChunks(rows.toSorted((a, b) => compareBytes(a.id, b.id)))) {
       const tuples = chunk.map(() => `(${placeholders(columns.length)})`).join(", ");
       const [clause, clauseValues] = this.#conflictClause(chunk, onConflict);
       writtenCount += await tx.execute(
@@ -187,6 +180,21 @@ export class SqlTable {
 
 export function idsOf(rows: readonly SqlRow[]): Uint8Array[] {
   return rows.map((row) => row["id"] as Uint8Array);
+}
+
+/** Splits rows into chunks that each fit in one statement, and whose lengths are powers of two. */
+function* statementChunks(rows: readonly NewRow[]): Generator<NewRow[]> {
+  for (let start = 0; start < rows.length;) {
+    let length = Math.min(MAX_ROWS, 2 ** Math.floor(Math.log2(rows.length - start)));
+    while (length > 1 && countBytes(rows.slice(start, start + length)) > MAX_BYTES) length /= 2;
+    yield rows.slice(start, start + length);
+    start += length;
+  }
+}
+
+function countBytes(rows: readonly NewRow[]): number {
+  return rows.flatMap((row) => Object.values(row))
+    .reduce((sum: number, value) => sum + (ArrayBuffer.isView(value) ? value.byteLength : 0), 0);
 }
 
 /** Yields `WHERE` clauses for the sorted ids. The last id pads a list to a power of two. */

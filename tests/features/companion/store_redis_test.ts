@@ -457,7 +457,7 @@ redisTest(
 );
 
 redisTest(
-  "a large swap() or replace() is split into requests of at most 3,999 arguments",
+  "a large swap() or replace() uses only requests of at most 3,999 arguments",
   async (_, toClose) => {
     const client = new Redis(broker().url);
     toClose.push({ close: () => client.quit() });
@@ -483,10 +483,11 @@ redisTest(
     assert.equal((await store.queues(NEVER_ABORTED)).length, 1);
     assert.ok(requestSizes.length > 3 && Math.max(...requestSizes) <= 3_999, `${requestSizes}`);
 
-    // One swap is atomic, so it stays whole.
+    // One swap is atomic, so it stays whole, with its timers packed into one argument.
     requestSizes = [];
     const timers = ids.map((id) => timer(`part ${id}`));
     assert.deepEqual(await store.swap([{ expected: null, timers }], NEVER_ABORTED), [true]);
     assert.equal(requestSizes.length, 1);
+    assert.ok(requestSizes[0]! <= 3_999, `the request has ${requestSizes[0]} arguments`);
   },
 );

@@ -184,6 +184,48 @@ const CASES: Readonly<Record<string, Case>> = {
     ]);
   },
 
+  // That is more than one SQL statement takes (512 rows), or one request to Redis (900 timers).
+  async "one swap of 2,100 timers in three queues writes all of them or none"(store) {
+    const queues = ["q0", "q1", "q2"];
+    const parts = Array.from({ length: 2_100 }, (_, index) =>
+      timer(`é:${1_000 + index}`, {
+        queue: queues[index % queues.length]!,
+        // Empty data, every byte value, and bytes that look like a length and a colon.
+        data: Uint8Array.of(index % 256, 0x31, 0x3a).slice(0, index % 4),
+      }));
+    await store.put([timer("parent")], NEVER_ABORTED);
+    const timers = [timer("parent", { version: "v2", queue: "moved" }), ...parts];
+    const swapIf = (version: string) =>
+      store.swap([{ expected: timer("parent", { version }), timers }], NEVER_ABORTED);
+
+    assert.deepEqual(await swapIf("v0"), [false]);
+    assert.deepEqual(await store.queues(NEVER_ABORTED), ["q"]);
+
+    assert.deepEqual(await swapIf("v1"), [true]);
+    assert.deepEqual((await store.queues(NEVER_ABORTED)).toSorted(), ["moved", ...queues]);
+    for (const queue of queues) {
+      const stored = await store.list(queue, { max: parts.length }, NEVER_ABORTED);
+      assert.deepEqual(
+        stored.map((each) => ({ ...each, data: new Uint8Array(each.data) })),
+        parts.filter((part) => part.queue === queue),
+      );
+    }
+  },
+
+  // By default, MariaDB refuses a statement of more than 16 MiB.
+  async "one swap stores 64 timers with 17 MiB of data in total"(store) {
+    const data = new Uint8Array(17 * 2 ** 20 / 64).fill(0x61);
+    const timers = Array.from({ length: 64 }, (_, index) => timer(`${index}`, { data }));
+    await store.put([timer("parent")], NEVER_ABORTED);
+
+    const applied = await store.swap([{ expected: timer("parent"), timers }], NEVER_ABORTED);
+
+    assert.deepEqual(applied, [true]);
+    assert.equal((await store.count("q", NEVER_ABORTED)).count, 65);
+    const [last] = await store.find(["63"], NEVER_ABORTED);
+    assert.equal(last?.data.length, data.length);
+  },
+
   async "find() returns timers by id, including claimed timers, and undefined for a missing id"(
     store,
   ) {

@@ -1,14 +1,15 @@
 /**
- * Splits a write that has too many arguments for one request. ElastiCache Serverless documents a
- * limit of 3,999.
+ * Splits or packs a write that has too many arguments for one request. ElastiCache Serverless
+ * documents a limit of 3,999, and ioredis overflows the stack at about 100,000.
  *
  * @module
  */
 
 import { messageOf, PublishUncertainError } from "@bq/core/transport";
+import { bytesOf, type RedisArgument } from "../client.ts";
 
 /** Leaves room for the fixed arguments, and for the queues that a script asks for. */
-const MAX_ARGUMENTS = 3_600;
+export const MAX_ARGUMENTS = 3_600;
 
 /**
  * Sends the items in one call if they fit, and otherwise in concurrent halves. One item is never
@@ -35,4 +36,19 @@ export async function sendInHalves<Item, Result>(
   const [cause] = errors;
   if (errors.length === 1) throw new PublishUncertainError(messageOf(cause), { cause });
   throw errors.find((error) => error instanceof PublishUncertainError) ?? cause;
+}
+
+/**
+ * Joins arguments into one, for a write that must stay atomic and so cannot be split. Each becomes
+ * its length in bytes, a colon and its bytes. `put.lua` unpacks them.
+ */
+export function packArguments(args: readonly RedisArgument[]): Uint8Array {
+  const pieces = args.map(bytesOf).flatMap((bytes) => [bytesOf(`${bytes.length}:`), bytes]);
+  const packed = new Uint8Array(pieces.reduce((sum, { length }) => sum + length, 0));
+  let offset = 0;
+  for (const piece of pieces) {
+    packed.set(piece, offset);
+    offset += piece.length;
+  }
+  return packed;
 }

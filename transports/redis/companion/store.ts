@@ -45,7 +45,7 @@ import {
   encodeRecord,
 } from "./keys.ts";
 import * as scripts from "./lua/scripts.ts";
-import { sendInHalves } from "./split_calls.ts";
+import { MAX_ARGUMENTS, packArguments, sendInHalves } from "./split_calls.ts";
 
 /** Keys for minute counts, counters and worker rows expire this long after `KEPT_MS` (one day). */
 const GRACE_MS = 60_000;
@@ -165,13 +165,14 @@ export abstract class ScriptStore implements CompanionStore {
       `${timer.dueAtMs}`,
       encodeRecord(timer),
     ]);
+    const isPacked = countArguments(conditions, timers) > MAX_ARGUMENTS;
     return this.#runAddingMissingQueues(scripts.PUT, queues, [
       evenIfFull ? "1" : "0",
       this["~waitsForReplicas"] ? "1" : "0",
       `${conditions.length}`,
       kind,
       ...conditions.flat(),
-      ...timerArgs,
+      ...(isPacked ? [packArguments(timerArgs)] : timerArgs),
     ], signal);
   }
 

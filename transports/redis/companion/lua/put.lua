@@ -8,7 +8,8 @@
 --           if the condition holds.
 --           swap: the id's record must have the text as its first line, or not exist if it is ''.
 --           replace: this id and the timer's must each be free, or have a body that starts with it.
---         - for each timer: id, 1-based number of its queue, due time, record
+--         - for each timer: id, 1-based number of its queue, due time, record. A large write packs
+--           all of these into one argument, each as its length, a colon and its bytes.
 -- Returns swap: a string with '1' (holds) or '0' for each condition.
 --         replace: for each condition, a list of that digit and the former records of the timer's
 --         id and the other id, with '' for none.
@@ -28,9 +29,20 @@ local function is_free_or_alike(record, body_start)
   return header_end ~= nil and string.sub(record, header_end + 1, header_end + #body_start) == body_start
 end
 
+local start, is_replace = first + 4 + 3 * ARGV[first + 2], ARGV[first + 3] == 'replace'
+-- A timer has four arguments, so a single one is packed.
+if #ARGV == start then
+  local packed, from, at = ARGV[start], 1, start
+  while from <= #packed do
+    local colon = string.find(packed, ':', from, true)
+    local last = colon + tonumber(string.sub(packed, from, colon - 1))
+    ARGV[at] = string.sub(packed, colon + 1, last)
+    from, at = last + 1, at + 1
+  end
+end
+
 -- Check the conditions. From here on, a timer is identified by the index of its id in ARGV.
 -- `held` collects each condition's result, and `skipped` marks the timers whose condition failed.
-local start, is_replace = first + 4 + 3 * ARGV[first + 2], ARGV[first + 3] == 'replace'
 local held, skipped, place = {}, {}, start
 for at = first + 4, start - 1, 3 do
   local id, expected = ARGV[is_replace and place or at], ARGV[at + 1]

@@ -74,9 +74,11 @@ const UPDATED: Column<JobDetails> = {
 
 const DUE: Column<JobDetails> = { title: "DUE", cell: ({ dueAtMs }) => due(dueAtMs), whole: true };
 
+const STATE: Column<JobDetails> = { title: "STATE", cell: ({ state }) => state, whole: true };
+
 const STATE_COLUMNS: readonly Column<JobDetails>[] = [
   ...ID_COLUMNS,
-  { title: "STATE", cell: ({ state }) => state, whole: true },
+  STATE,
   { title: "FOR", cell: ({ sinceMs }) => age(sinceMs), right: true },
   UPDATED,
 ];
@@ -111,7 +113,7 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
     });
 
   jobs.command("show")
-    .description("show a job's state and its failed parts")
+    .description("show a job's state, its parent and its parts")
     .argument("<id>", "the job's id")
     .addHelpText("after", examples("bq jobs show export-4711"))
     .action(async (id) => {
@@ -226,6 +228,12 @@ function progressColumns(jobs: readonly JobDetails[]): readonly Column<JobDetail
   return hasDelayed ? [...STATE_COLUMNS, DUE, PROGRESS] : [...STATE_COLUMNS, PROGRESS];
 }
 
+/** Returns a column with the number of each job's parts, if any of the jobs has parts. */
+function partsColumns(jobs: readonly JobDetails[]): Column<JobDetails>[] {
+  if (!jobs.some(({ parts }) => parts)) return [];
+  return [{ title: "PARTS", cell: ({ parts }) => parts ? number(parts.total) : "", right: true }];
+}
+
 function formatError(out: Session["out"], { error }: JobDetails): string | undefined {
   return error && out.redact(oneLineError(`${error.name}: ${error.message}`));
 }
@@ -257,7 +265,15 @@ async function requireJob(
 
 function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
   const { out, name: programName } = session;
-  const { state, sinceMs, dueAtMs, attempt, failedParts = [] } = job;
+  const {
+    state,
+    sinceMs,
+    dueAtMs,
+    attempt,
+    failedParts = [],
+    cancelledParts = [],
+    otherParts = [],
+  } = job;
   const fields = Object.entries({
     Job: job.id,
     URN: job.urn,
@@ -276,15 +292,35 @@ function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
   for (const [name, value] of fields) {
     if (value) out.line({ text: name.padEnd(10), style: "bold" }, value);
   }
-  if (failedParts.length > 0) {
+  const printParts = (
+    title: string,
+    parts: readonly JobDetails[],
+    count: number | undefined,
+    columns: readonly Column<JobDetails>[],
+  ): void => {
+    if (parts.length === 0) return;
+    const suffix = parts.length < (count ?? 0) ? ` (only ${number(parts.length)} shown)` : "";
     out.line();
-    const isTruncated = failedParts.length < (job.parts?.failed ?? 0);
-    const text = isTruncated
-      ? `Failed parts (only ${number(failedParts.length)} shown)`
-      : "Failed parts";
-    out.line({ text, style: "bold" });
-    out.table([...ID_COLUMNS, ...errorColumns(session, failedParts)], failedParts);
-  }
+    out.line({ text: title + suffix, style: "bold" });
+    out.table(columns, parts);
+  };
+  const failureColumns = [
+    ...ID_COLUMNS,
+    ...partsColumns(failedParts),
+    ...errorColumns(session, failedParts),
+  ];
+  printParts("Failed parts", failedParts, job.parts?.failed, failureColumns);
+  printParts("Cancelled parts", cancelledParts, job.cancelledPartCount, [
+    ...ID_COLUMNS,
+    ...partsColumns(cancelledParts),
+  ]);
+  printParts("Unfinished or nested parts", otherParts, job.otherPartCount, [
+    ...ID_COLUMNS,
+    STATE,
+    PROGRESS,
+  ]);
+  const nestedPart = [...failedParts, ...cancelledParts, ...otherParts].find(({ parts }) => parts);
+  if (nestedPart) out.note(`To see a part's own parts: ${programName} jobs show ${nestedPart.id}`);
   // For each queue with a failed job or part, suggest a command that shows one of its dead letters.
   const failures = [job, ...failedParts].filter(({ state, queue }) => state === "failed" && queue);
   for (const queue of new Set(failures.map(({ queue }) => queue!))) {

@@ -39,11 +39,11 @@ const JOB_RETRY_EXPLANATIONS: Explanations = {
     "the message is not a job, or the job's record has expired. To retry a job whose record has " +
     "expired, specify its id. To keep future records longer, raise the Jobs option " +
     "'keepFailedMs'",
-  otherJob: "the id now belongs to a job with a different queue or URN",
+  otherJob: "the id now belongs to a job with a different queue, URN or consumer group",
   otherGroup:
     "the job failed in another consumer group or subscription; to retry the job, connect with " +
     "that group or subscription",
-  orphan: "a job part whose parent job was cancelled, was restarted or has expired",
+  orphan: "a part of a job that was cancelled, was restarted or has expired",
   partsElsewhere: "a parent job with failed parts outside the allowed queues",
   poison: "the worker could not accept the message; inspect it before you redrive it",
   noTarget: "the job's queue is unknown, or is a destination that cannot be published to, such " +

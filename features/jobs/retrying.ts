@@ -6,11 +6,13 @@
  * itself and removes the timer, so workers step in only if the tool fails.
  *
  * A _parent_ is a job that waits for other jobs, its _parts_. The field `group` of its record
- * tracks which parts have ended. That adds two cases:
+ * tracks which parts have ended. That adds three cases:
  *
  * - A retried part is first marked as unfinished in its parent.
  * - A retried parent with unfinished parts normally waits. Its timer is due at a new deadline, and
  *   the last part to end brings it forward.
+ * - If a worker created the parts, they belong to one message (see `split_messages.ts`). A retry
+ *   from any other message discards the group, so that the job creates its parts again.
  *
  * A retried job gets a full set of attempts, whereas a redriven job stays `failed` until it starts.
  * If a retry is interrupted, a dead letter that the broker itself created, as on Service Bus, can
@@ -22,9 +24,11 @@
 import { decodeUtf8Lossy } from "../../core/text.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { MAX_POSTPONED_MS, type Timer } from "../companion/timers/timer.ts";
+import { eraseReplacedParts } from "./erasing.ts";
 import { DEFAULT_DEADLINE_MS, type Groups, isPartOf } from "./groups.ts";
 import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
 import type { Records, Write } from "./record_store.ts";
+import { isOwnedBy, seedOf } from "./split_messages.ts";
 
 /**
  * The time that the operator's tool has to send a retry's message. It is well below
@@ -48,6 +52,23 @@ export function isSameFailure(record: JobRecord | undefined, seen: JobRecord | u
   if (record === undefined || seen === undefined) return record === seen;
   return record.state === "failed" && record.updatedAtMs === seen.updatedAtMs &&
     record.timerId === seen.timerId;
+}
+
+/**
+ * Returns true for a part that no job needs any more, because its parent, or any job above that,
+ * was cancelled, was restarted or has expired.
+ */
+export async function isOrphan(
+  id: string,
+  record: JobRecord,
+  read: (id: string) => JobRecord | undefined | Promise<JobRecord | undefined>,
+): Promise<boolean> {
+  while (record.parentId !== undefined && !record.outlivesParent) {
+    const parent = await read(record.parentId);
+    if (!isPartOf(id, parent)) return true;
+    [id, record] = [record.parentId, parent!];
+  }
+  return false;
 }
 
 /**
@@ -78,16 +99,21 @@ export async function retryJob(
       return "changed";
     }
     if (record?.parentId !== undefined) {
-      const parent = await records.read(record.parentId, batchKey);
-      if (!record.outlivesParent && !isPartOf(id, parent.record)) return "changed";
+      const read = async (id: string): Promise<JobRecord | undefined> =>
+        (await records.read(id, batchKey)).record;
+      if (await isOrphan(id, record, read)) return "changed";
       // Update the parent first. If the process dies between the two writes, the part is still
       // `failed`, and the operator can retry it again.
       await groups.recordPartChange(id, { ...record, state: "waiting" });
       isMarkedUnfinished = true;
     }
-    const write = buildRetryWrite(records, record, retry);
+    const keepsParts = isOwnedBy(record, { seed: seedOf(retry.message.body) });
+    const failedRecord = keepsParts ? record : { ...record!, group: undefined };
+    const write = buildRetryWrite(records, failedRecord, retry);
     const written = await records.replace(id, storedJob, write, batchKey);
     if (written === undefined) continue;
+    // The retry is stored, so a failure here must not fail it.
+    if (!keepsParts) await eraseReplacedParts(records, record).catch(() => {});
     return write.sendsNow ? write.timers![0]! : "awaitsParts";
   }
 }

@@ -169,7 +169,10 @@ jobTest(
       );
     });
     const page = await visit.get("/trace?id=report");
-    assert.match(visibleText(page), /1 failed part .* Error: no stock Find its dead letter/);
+    assert.match(
+      visibleText(page),
+      /1 failed part, 2 unfinished .* Error: no stock Find its dead letter/,
+    );
     assert.match(linksTo("messages", page).at(-1)!, /queue=orders&dead=true&where=id%3D[\w-]{36}$/);
     assert.match(visibleText(await visit.get(linkTo("trace", page))), /Job report waiting/);
 

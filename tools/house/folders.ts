@@ -115,6 +115,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "record_format.ts",
     "record_store.ts",
     "retrying.ts",
+    "split_messages.ts",
   ],
   runtime: [
     "api/context.ts",

@@ -106,7 +106,7 @@ export function jobStatusPage(site: Site, job: JobDetails, page?: string): Html 
     </div>
     <div id="job" data-live>
       <section class="card">${details}</section>
-      ${unsuccessfulParts(site, job, page)}
+      ${partsTable(site, job, page)}
     </div>
   `;
   const everyMs = (parts?.total ?? 0) > MAX_PARTS_FOR_FAST_REFRESH ? 15_000 : 2_000;
@@ -154,21 +154,31 @@ function retryCommand({ options }: Site, job: JobDetails): Html | undefined {
   return html`<code>${displayText(retryLine("bq", job), 1_000)}</code>`;
 }
 
+/** Links to the page of a part that has parts of its own. */
+function ownPartsLink(site: Site, part: JobDetails): Html | undefined {
+  if (part.parts === undefined) return undefined;
+  const href = `${site.link("jobs", { id: part.id })}#parts`;
+  return html`<p class="quiet line"><a href="${href}">${partCounts(part)}</a></p>`;
+}
+
 function deadLetterLink(site: Site, job: JobDetails): Html | undefined {
   if (job.state !== "failed" || job.queue === null) return undefined;
   const href = site.link("messages", { queue: job.queue, dead: true, where: filterOf(job) });
   return html`<a class="button" href="${href}">Find its dead letter</a>`;
 }
 
-/** Renders one page of the parts that did not succeed: first the failed, then the cancelled. */
-function unsuccessfulParts(
+/**
+ * Renders one page of a job's parts: first the failed, then the cancelled, and then those that are
+ * unfinished or have parts of their own.
+ */
+function partsTable(
   site: Site,
   job: JobDetails,
   page: string | undefined,
 ): Html | undefined {
-  const { id, failedParts = [], cancelledParts = [] } = job;
+  const { id, failedParts = [], cancelledParts = [], otherParts = [] } = job;
   const pageUrl = (page: string): string => `${site.link("jobs", { id, page })}#parts`;
-  const { items, pager } = paged([...failedParts, ...cancelledParts], page, pageUrl);
+  const { items, pager } = paged([...failedParts, ...cancelledParts, ...otherParts], page, pageUrl);
   if (items.length === 0) return undefined;
   // A failed part may be counted but not listed, if it has expired or is on a hidden queue.
   const failedCount = Math.max(failedParts.length, job.parts?.failed ?? 0);
@@ -178,12 +188,15 @@ function unsuccessfulParts(
   const title = [
     failedParts.length > 0 && countPrefix + countWithNoun(failedCount, "failed part"),
     cancelledParts.length > 0 && countWithNoun(cancelledParts.length, "cancelled part"),
+    otherParts.length > 0 && countWithNoun(otherParts.length, "unfinished or nested part"),
   ].filter(Boolean).join(", ");
   const rows = items.map((part) =>
     html`
       <tr>
         ${jobHeader(site, part)}
-        <td data-label="Outcome">${part.state === "failed" ? jobError(part) : jobChip(part)}</td>
+        <td data-label="State">
+          ${part.state === "failed" ? jobError(part) : jobChip(part)}${ownPartsLink(site, part)}
+        </td>
         <td>${deadLetterLink(site, part)}</td>
       </tr>
     `
@@ -197,7 +210,7 @@ function unsuccessfulParts(
         <thead>
           <tr>
             <th>Part</th>
-            <th>Outcome</th>
+            <th>State</th>
             <th>Actions</th>
           </tr>
         </thead>

@@ -2,8 +2,8 @@
  * Marks jobs as failed when an operator drops their messages or timers. A job's status is a
  * _record_ in the companion (the store alongside the broker), which would otherwise stay `waiting`.
  *
- * The job's parent then continues, and the job's id can be reused. Dropping a dead letter,
- * redriving and editing never end a job.
+ * The job's parent then stops waiting for it, and the job's id can be reused. Dropping a dead
+ * letter, redriving and editing never end a job.
  *
  * @module
  */
@@ -16,6 +16,7 @@ import { versionOf } from "../../companion/timers/versions.ts";
 import { failJobOfMessage } from "../../jobs/ending.ts";
 import { Groups } from "../../jobs/groups.ts";
 import { Records } from "../../jobs/record_store.ts";
+import { seedOf } from "../../jobs/split_messages.ts";
 import { tryOptionalQuery } from "../model/location.ts";
 import type { ParsedMessage } from "../model/message.ts";
 import { hasCompanion } from "../reading/timers.ts";
@@ -66,8 +67,9 @@ export async function planJobFailures(
       // Calls that pass the same `batchKey` object may share their reads.
       const [error, batchKey] = [new Error(DROPPED_ERROR), {}];
       const results = await Promise.allSettled(
-        messages.map(({ id, queue, urn, stored }) => {
-          const droppedMessage = { id, queue, urn, messageVersion: versionOf(stored.body), error };
+        messages.map(({ id, queue, urn, stored: { body } }) => {
+          const [messageVersion, seed] = [versionOf(body), seedOf(body)];
+          const droppedMessage = { id, queue, urn, messageVersion, seed, error };
           return failJobOfMessage(records, groups, droppedMessage, undefined, batchKey);
         }),
       );

@@ -69,6 +69,13 @@ export interface JobDetails extends FoundJob {
   readonly cancelledParts?: readonly JobDetails[];
   /** The number of cancelled parts. It is set together with `cancelledParts`. */
   readonly cancelledPartCount?: number;
+  /**
+   * Of the remaining parts, the first 50 that are unfinished or have parts of their own, if there
+   * are any. Only `findJob` sets it.
+   */
+  readonly otherParts?: readonly JobDetails[];
+  /** The number of such parts. It is set together with `otherParts`. */
+  readonly otherPartCount?: number;
 }
 
 type ReportedRun = Required<Pick<JobDetails, "sinceMs" | "worker">> & { readonly queue: string };
@@ -124,12 +131,12 @@ export async function listJobs(
 }
 
 /**
- * Reads one job, with its failed and cancelled parts.
+ * Reads one job, with its parts. It omits the parts that are done and have no parts of their own.
  *
  * @param bq A client with a companion.
  * @param id The id of the job.
  * @param options `queues` hides jobs on other queues, including the job's parent and parts.
- *   `allParts` lifts the limit of 50 failed and 50 cancelled parts.
+ *   `allParts` lifts the limit of 50 parts in each list.
  * @returns The job, or undefined if it has no record or is hidden.
  * @internal Exported for the packages of this library.
  */
@@ -156,19 +163,19 @@ export async function findJob(
   const maxParts = allParts ? Infinity : MAX_LISTED_PARTS;
   const failedParts: JobDetails[] = [];
   const cancelledParts: JobDetails[] = [];
-  let cancelledPartCount = 0;
-  // `group.ended` counts the parts that have finished. If none has, there is nothing to list.
-  for await (
-    const [id, part] of readRecords(records, group?.ended ? partIdsOf(group) : [], signal)
-  ) {
+  const otherParts: JobDetails[] = [];
+  let [cancelledPartCount, otherPartCount] = [0, 0];
+  for await (const [id, part] of readRecords(records, group ? partIdsOf(group) : [], signal)) {
     if (!isInQueues(queues, part)) continue;
-    if (part.state === "failed" && failedParts.length < maxParts) {
-      failedParts.push(toDetails(id, part));
-    }
-    // Cancelling a parent cancels all its unfinished parts, so they need no list.
-    if (part.state === "cancelled" && state !== "cancelled") {
+    if (part.state === "failed") {
+      if (failedParts.length < maxParts) failedParts.push(toDetails(id, part));
+    } else if (part.state === "cancelled" && state !== "cancelled") {
+      // A cancelled parent needs no such list, because it has cancelled all its unfinished parts.
       cancelledPartCount++;
       if (cancelledParts.length < maxParts) cancelledParts.push(toDetails(id, part));
+    } else if (part.group !== undefined || !isFinal(part.state)) {
+      otherPartCount++;
+      if (otherParts.length < maxParts) otherParts.push(toDetails(id, part));
     }
   }
   const [job] = await describeJobs(records, [[id, record]], runs, signal);
@@ -177,6 +184,7 @@ export async function findJob(
     ...(await readVisible(parentId) && { parentId: parentId! }),
     ...(group && { failedParts }),
     ...(cancelledPartCount > 0 && { cancelledParts, cancelledPartCount }),
+    ...(otherPartCount > 0 && { otherParts, otherPartCount }),
   };
 }
 
@@ -201,14 +209,24 @@ export async function cancelJob(
   const records = new Records(await linkOf(requireClient(bq)));
   const [[, record] = []] = await Array.fromAsync(readRecords(records, [id]));
   if (record === undefined || !isInQueues(queues, record)) return false;
-  for await (
-    const [, part] of readRecords(records, queues && record.group ? partIdsOf(record.group) : [])
-  ) {
+  for await (const part of queues ? readAllParts(records, record) : []) {
     if (isFinal(part.state) || isInQueues(queues, part)) continue;
     const message = `Cannot cancel job '${id}': some of its parts are outside the allowed queues`;
     throw new BabelQueueError("invalid_option", message);
   }
   return !dryRun && await cancel(records, new Groups(records), id);
+}
+
+/** Yields the records of a job's parts, to any depth. */
+async function* readAllParts(records: Records, { group }: JobRecord): AsyncGenerator<JobRecord> {
+  for (let groups = group ? [group] : []; groups.length > 0;) {
+    const partIds = groups.flatMap(partIdsOf);
+    groups = [];
+    for await (const [, part] of readRecords(records, partIds)) {
+      if (part.group) groups.push(part.group);
+      yield part;
+    }
+  }
 }
 
 function isActive({ state, group }: JobRecord): boolean {

@@ -19,6 +19,7 @@ import {
   UNFINISHED_RETENTION_MS,
 } from "../../jobs/record_format.ts";
 import { Records, type Write } from "../../jobs/record_store.ts";
+import { isOwnedBy, seedOf } from "../../jobs/split_messages.ts";
 import type { ParsedMessage } from "../model/message.ts";
 import { DROPPED_ERROR } from "./dropped_jobs.ts";
 
@@ -26,6 +27,8 @@ import { DROPPED_ERROR } from "./dropped_jobs.ts";
 export interface ImportedTimer {
   readonly messageId: string;
   readonly messageVersion: string;
+  /** For a parent's message: the prefix of its parts' ids. */
+  readonly seed: string | undefined;
   readonly queue: string;
   readonly urn: string;
   readonly dueAtMs: number;
@@ -39,7 +42,8 @@ export interface RestoredTimer extends ImportedTimer {
 
 export function toImportedTimer({ id, queue, urn, stored }: ParsedMessage): ImportedTimer {
   const { body, dueAtMs = 0, cancelable = false } = stored;
-  return { messageId: id, messageVersion: versionOf(body), queue, urn, dueAtMs, cancelable };
+  const [messageVersion, seed] = [versionOf(body), seedOf(body)];
+  return { messageId: id, messageVersion, seed, queue, urn, dueAtMs, cancelable };
 }
 
 /** Returns the timers that belong to dropped parents, and are not due yet. */
@@ -101,7 +105,7 @@ function isRevivable(record: JobRecord, timer: ImportedTimer): boolean {
 }
 
 function isDroppedParent(record: JobRecord, timer: ImportedTimer): boolean {
-  return record.group !== undefined && wasDropped(record, timer);
+  return record.group !== undefined && isOwnedBy(record, timer) && wasDropped(record, timer);
 }
 
 /** Returns true if the record is that of the timer's job, and a drop has failed it. */

@@ -4,7 +4,8 @@
  * Each dead letter (_letter_ for short) is compared with its job's status _record_. A job runs
  * again only from its latest letter, and only if it has failed, or if it has no record and the user
  * named its id. A _parent_ is a job that waits for other jobs, its _parts_. Retrying a parent also
- * retries its failed parts.
+ * retries its failed parts, and theirs. A job's _ancestors_ are its parent, that job's parent, and
+ * so on.
  *
  * @module
  */
@@ -14,6 +15,8 @@ import { orUndefined } from "../../../core/thrown.ts";
 import { isPartOf, partIdsOf } from "../../jobs/groups.ts";
 import { type JobRecord, MAX_ID_LENGTH } from "../../jobs/record_format.ts";
 import type { Records } from "../../jobs/record_store.ts";
+import { isOrphan } from "../../jobs/retrying.ts";
+import { isOwnedBy } from "../../jobs/split_messages.ts";
 import { isInQueues } from "../model/job_records.ts";
 import { readRecords } from "./jobs.ts";
 import type { Letter, Letters } from "./retry_letters.ts";
@@ -26,6 +29,19 @@ export interface Retry {
   readonly queue: string;
   /** True if an earlier retry already stored the message, so the letter only needs removing. */
   readonly isLeftover: boolean;
+  /** True if the job will run again with the parts that its record names. */
+  readonly isParent: boolean;
+  /** The number of the job's ancestors. */
+  readonly depth: number;
+}
+
+/**
+ * Orders retries from the bottom up, into stages in which no job waits for another. A parent that
+ * is retried before its parts would find them still failed.
+ */
+export function inStages(retries: Iterable<Retry>): Retry[][] {
+  const byDepth = Map.groupBy(retries, ({ isParent, depth }) => isParent ? depth : Infinity);
+  return [...byDepth].sort(([a], [b]) => b - a).map(([, stage]) => stage);
 }
 
 /** The job that the user named, if any, and the queues that the retry is restricted to. */
@@ -46,6 +62,8 @@ export class RetryChoice {
   readonly #records: Records;
   readonly #letters: Letters;
   readonly #scope: Scope;
+  /** The parents whose parts have been decided on, to any depth. */
+  readonly #expandedIds: Set<string> = new Set();
 
   constructor(records: Records, letters: Letters, scope: Scope) {
     this.#records = records;
@@ -63,24 +81,23 @@ export class RetryChoice {
       this.taken.delete(letter);
       this.skipped.delete(letter);
     }
-    for (const { letter, record, isLeftover: isSpent } of [...this.taken.values()]) {
-      if (record?.group === undefined || isSpent || await this.addPartsOf(letter.id)) continue;
+    // Go from the top down, because deciding on a job's parts also covers the parents among them.
+    for (const { letter, isParent } of inStages(this.taken.values()).reverse().flat()) {
+      if (!isParent || await this.addPartsOf(letter.id)) continue;
       this.taken.delete(letter);
       this.skipped.set(letter, "partsElsewhere");
     }
   }
 
   /**
-   * Decides on the failed parts of a parent.
+   * Decides on the failed parts of a parent, to any depth.
    *
    * @returns False if a failed part is outside the allowed queues.
    * @throws {BabelQueueError} `invalid_option` instead of returning false, if the user named a job.
    */
   async addPartsOf(parentId: string): Promise<boolean> {
-    await this.#loadRecords([parentId]);
-    const group = this.recordsById.get(parentId)?.group;
-    const partIds = group ? partIdsOf(group) : [];
-    await this.#loadRecords(partIds);
+    if (this.#expandedIds.has(parentId)) return true;
+    const partIds = await this.#loadParts(parentId);
     const isAllowed = (id: string): boolean =>
       isInQueues(this.#scope.queues, this.recordsById.get(id)!);
     const failedIds = partIds.filter((partId) => this.recordsById.get(partId)?.state === "failed");
@@ -104,7 +121,38 @@ export class RetryChoice {
       );
       if (!willRun) this.unretriableParts.add(partId);
     }
+    for (const id of partIds) if (this.recordsById.get(id)?.group) this.#expandedIds.add(id);
     return true;
+  }
+
+  /** Skips the parts of jobs that will create their parts again. Call it after adding all parts. */
+  skipReplacedParts(): void {
+    const restartedIds = new Set(
+      [...this.taken.values()]
+        .filter(({ record, isParent, isLeftover }) => record?.group && !isParent && !isLeftover)
+        .map(({ letter }) => letter.id),
+    );
+    if (restartedIds.size === 0) return;
+    const isReplaced = (partId: string): boolean =>
+      this.ancestorsOf(partId).some((id) => restartedIds.has(id));
+    for (const { letter, isLeftover } of this.taken.values()) {
+      if (isLeftover || !isReplaced(letter.id)) continue;
+      this.taken.delete(letter);
+      this.skipped.set(letter, "orphan");
+    }
+    for (const id of this.unretriableParts) if (isReplaced(id)) this.unretriableParts.delete(id);
+  }
+
+  /** Returns the ids of the ancestors that still count a job as their part, nearest first. */
+  ancestorsOf(id: string): string[] {
+    const ancestorIds: string[] = [];
+    for (let partId = id;;) {
+      const parentId = this.recordsById.get(partId)?.parentId;
+      if (parentId === undefined || !isPartOf(partId, this.recordsById.get(parentId))) break;
+      ancestorIds.push(parentId);
+      partId = parentId;
+    }
+    return ancestorIds;
   }
 
   /**
@@ -113,15 +161,13 @@ export class RetryChoice {
    * that a parent is kept only if all of its parts are.
    */
   limitTo(max: number, countParts: boolean): void {
-    const takenIds = new Set([...this.taken.keys()].map(({ id }) => id));
+    const retries = countParts ? inStages(this.taken.values()).flat() : [...this.taken.values()];
+    const takenIds = new Set(retries.map(({ letter }) => letter.id));
     const rootIdOf = (id: string): string => {
-      if (countParts && takenIds.has(id)) return id;
-      const parentId = this.recordsById.get(id)?.parentId;
-      return parentId !== undefined && takenIds.has(parentId) ? parentId : id;
+      const takenLine = [id, ...this.ancestorsOf(id)].filter((id) => takenIds.has(id));
+      return takenLine.at(countParts ? 0 : -1) ?? id;
     };
     const rootIds = [...new Set([...takenIds].map(rootIdOf))];
-    const isParent = (id: string): boolean => this.recordsById.get(id)?.group !== undefined;
-    if (countParts) rootIds.sort((a, b) => Number(isParent(a)) - Number(isParent(b)));
     const excessRootIds = new Set(rootIds.slice(max));
     for (const letter of [...this.taken.keys(), ...this.skipped.keys()]) {
       if (!excessRootIds.has(rootIdOf(letter.id))) continue;
@@ -131,6 +177,19 @@ export class RetryChoice {
     for (const partId of this.unretriableParts) {
       if (excessRootIds.has(rootIdOf(partId))) this.unretriableParts.delete(partId);
     }
+  }
+
+  /** Reads a parent's parts to any depth, except those of cancelled jobs. Returns their ids. */
+  async #loadParts(parentId: string): Promise<string[]> {
+    const levels: string[][] = [];
+    for (let ids = [parentId]; ids.length > 0; levels.push(ids)) {
+      await this.#loadRecords(ids);
+      ids = ids.flatMap((id) => {
+        const { state, group } = this.recordsById.get(id) ?? {};
+        return group && state !== "cancelled" ? partIdsOf(group) : [];
+      });
+    }
+    return levels.flat();
   }
 
   async #loadRecords(ids: readonly string[]): Promise<void> {
@@ -148,23 +207,26 @@ export class RetryChoice {
 
   async #chooseAmong(letters: readonly Letter[]): Promise<void> {
     const byJob = Map.groupBy(letters, ({ id }) => id);
-    await this.#loadRecords([...byJob.keys()]);
-    await this.#loadRecords(
-      [...byJob.keys()].flatMap((id) => this.recordsById.get(id)?.parentId ?? []),
-    );
+    // Read the jobs, and then their ancestors.
+    for (let ids = [...byJob.keys()]; ids.length > 0;) {
+      await this.#loadRecords(ids);
+      ids = [...new Set(ids.flatMap((id) => this.recordsById.get(id)?.parentId ?? []))];
+    }
     for (const [id, jobLetters] of byJob) {
       const record = this.recordsById.get(id);
+      const depth = this.ancestorsOf(id).length;
       // Go through the letters from newest to oldest.
       let hasNewerLetter = false;
       for (const letter of jobLetters.sort((a, b) => a.failedAtMs - b.failedAtMs).reverse()) {
         const mismatch = this.#mismatchReason(letter, record);
         const isLeftover = mismatch === undefined && await this.#isLeftover(letter, record);
         const skipReason = mismatch ??
-          (isLeftover ? undefined : this.#skipReason(letter, record, hasNewerLetter));
+          (isLeftover ? undefined : await this.#skipReason(letter, record, hasNewerLetter));
         hasNewerLetter ||= mismatch === undefined;
         const queue = record?.queue ?? letter.queue;
+        const isParent = record?.group !== undefined && !isLeftover && isOwnedBy(record, letter);
         if (skipReason !== undefined) this.skipped.set(letter, skipReason);
-        else this.taken.set(letter, { letter, record, queue, isLeftover });
+        else this.taken.set(letter, { letter, record, queue, isLeftover, isParent, depth });
       }
     }
   }
@@ -183,7 +245,11 @@ export class RetryChoice {
     const ownGroupTag = this.#records.link.host.transport.forCompanion?.copyFor?.(
       record?.queue ?? queue,
     );
-    return copyFor && ownGroupTag && copyFor !== ownGroupTag ? "otherGroup" : undefined;
+    if (copyFor && ownGroupTag && copyFor !== ownGroupTag) return "otherGroup";
+    // If a worker has created the job's parts, the record belongs to that worker's group.
+    const isStranger = copyFor && !isOwnedBy(record, letter) &&
+      copyFor !== record!.group!.splitFrom!.consumer;
+    return isStranger ? "otherJob" : undefined;
   }
 
   /**
@@ -204,22 +270,17 @@ export class RetryChoice {
   }
 
   /** Returns the reason why a letter that belongs to the job must not run, if there is one. */
-  #skipReason(
+  async #skipReason(
     letter: Letter,
     record: JobRecord | undefined,
     hasNewerLetter: boolean,
-  ): string | undefined {
-    const { state = "failed", retried, cancelledAtMs = 0, parentId, queue = letter.queue } =
-      record ?? {};
+  ): Promise<string | undefined> {
+    const { state = "failed", retried, cancelledAtMs = 0, queue = letter.queue } = record ?? {};
     if (state !== "failed") return state;
     if (hasNewerLetter || letter.failedAtMs < (retried?.failedAtMs ?? 0)) return "older";
     // A worker would drop a message that predates a cancel, and the job would stay `waiting`.
     if ((letter.createdAtMs ?? Infinity) < cancelledAtMs) return "cancelled";
-    // The part's parent was cancelled, was restarted or has expired.
-    if (
-      parentId !== undefined && !record?.outlivesParent &&
-      !isPartOf(letter.id, this.recordsById.get(parentId))
-    ) {
+    if (record && await isOrphan(letter.id, record, (id) => this.recordsById.get(id))) {
       return "orphan";
     }
     const { forCompanion } = this.#records.link.host.transport;

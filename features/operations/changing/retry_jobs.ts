@@ -35,6 +35,7 @@ import { searchJobs } from "./job_search.ts";
 import { readRecords } from "./jobs.ts";
 import { RetryChoice } from "./retry_choice.ts";
 import { type Letter, Letters } from "./retry_letters.ts";
+import { parentWarnings } from "./retry_warnings.ts";
 import { RetryWriter, UNSENT_TIMER_HINT } from "./retry_writes.ts";
 import { Review } from "./review.ts";
 import { describeSideEffects } from "./writers.ts";
@@ -53,8 +54,8 @@ const OPTION_CHECKS = {
 
 /**
  * Plans to run failed jobs again, each from its latest dead letter. A parent is retried together
- * with its failed parts. Unlike a redrive, a retry makes each job `waiting` immediately. Jobs that
- * are waiting, running, done or cancelled are left alone.
+ * with its failed parts, to any depth. Unlike a redrive, a retry makes each job `waiting`
+ * immediately. Jobs that are waiting, running, done or cancelled are left alone.
  *
  * @param bq A client with a companion.
  * @param options At least one of `id`, `urn`, `queue` and `where`. A job must match all that you
@@ -138,6 +139,7 @@ export async function planRetryJobs(
   );
   // A parent that has not failed has no dead letter, but its parts may have some.
   if (namedJob?.group && namedJob.state !== "failed") await choice.addPartsOf(id!);
+  choice.skipReplacedParts();
   if (max !== undefined) choice.limitTo(max, countParts);
 
   const retries = [...choice.taken.values()];
@@ -179,7 +181,7 @@ export async function planRetryJobs(
         : [],
       ...id === undefined ? [] : namedJobWarnings(id, namedJob, choice),
       ...await choiceWarnings(records, choice, namedJob),
-      ...id === undefined ? parentWarnings(choice) : [],
+      ...parentWarnings(choice, queues),
       ...queuesFromRecords && retries.length === 0 ? [noQueueListWarning(bq)] : [],
       // If no record names a queue, no queue was read, so the review cannot explain the empty plan.
       ...queuesFromRecords?.length === 0 ? [] : findings.warnings,
@@ -305,23 +307,6 @@ async function choiceWarnings(
     );
   }
   return warnings;
-}
-
-/**
- * Warns if the plan takes parts without their failed parent. A parent fails with its own error, so
- * a filter for one cause often matches only the parts.
- */
-function parentWarnings({ taken, recordsById }: RetryChoice): string[] {
-  const takenIds = new Set([...taken.keys()].map(({ id }) => id));
-  const parentIds = new Set([...takenIds].flatMap((id) => recordsById.get(id)?.parentId ?? []));
-  const omittedParentIds = [...parentIds].filter((id) =>
-    !takenIds.has(id) && recordsById.get(id)?.state === "failed"
-  );
-  if (omittedParentIds.length === 0) return [];
-  return [
-    `The plan retries parts of jobs, but omits ${omittedParentIds.length} of their failed parent ` +
-    `jobs, such as '${omittedParentIds[0]}'. The parents stay failed until you retry them too.`,
-  ];
 }
 
 function choiceNotes({ taken, skipped }: RetryChoice): string[] {

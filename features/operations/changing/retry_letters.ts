@@ -8,6 +8,7 @@
 import { ownProperty } from "../../../core/fold.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import type { JobRecord } from "../../jobs/record_format.ts";
+import { seedOf } from "../../jobs/split_messages.ts";
 import { resolveOptions } from "../../redrive/options.ts";
 import { plan } from "../../redrive/plan.ts";
 import { createTargetCheck } from "../../redrive/targets.ts";
@@ -33,6 +34,8 @@ export interface Letter
    * another failure would then look the same.
    */
   readonly hasFailureTime: boolean;
+  /** For the message of a job that waits for other jobs: the prefix of those jobs' ids. */
+  readonly seed: string | undefined;
   /** True if it matches the user's id, URN and filter. */
   readonly isWanted: boolean;
   /** Why the letter cannot be sent again, even by a redrive. Undefined if it can. */
@@ -148,6 +151,7 @@ export class Letters {
           failedAtMs: message.ageStartMs ?? 0,
           hasFailureTime:
             ownProperty(ownProperty(message.parsed, "dead_letter"), "failed_at") !== undefined,
+          seed: seedOf(stored.body),
           isWanted,
           unsendableReason: state === "ready" ? skipReason : state,
           stored: { copyFor: stored.copyFor, id: stored.id },

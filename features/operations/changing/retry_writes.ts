@@ -29,7 +29,7 @@ import type { Advance } from "../model/plan.ts";
 import type { Look } from "../reading/look.ts";
 import { readRecords } from "./jobs.ts";
 import { passesOver } from "./passes.ts";
-import type { Retry } from "./retry_choice.ts";
+import { inStages, type Retry } from "./retry_choice.ts";
 
 /** Tells the operator what happens to a message that was stored as a timer but not sent. */
 export const UNSENT_TIMER_HINT =
@@ -58,18 +58,18 @@ export class RetryWriter {
   }
 
   /**
-   * Yields the progress of each batch. A _parent_ job waits for other jobs, its _parts_, and has a
-   * `group`. Parts are retried first, so that the parent finds them unfinished and waits for them.
+   * Yields the progress of each batch. A _parent_ job waits for other jobs, its _parts_. Parts are
+   * retried first, so that the parent finds them unfinished and waits for them.
    */
   async *write(rate: number, stop: AbortSignal): AsyncGenerator<Advance> {
-    const { parents = [], nonParents = [] } = Object.groupBy(
-      this.#retries,
-      ({ record, isLeftover }) => record?.group && !isLeftover ? "parents" : "nonParents",
-    );
-    yield* this.#retryAll(nonParents, rate, stop);
-    if (parents.length === 0) return;
-    const blockedIds = await this.#findBlockedParents(nonParents);
-    yield* this.#retryAll(parents.filter(({ letter }) => !blockedIds.has(letter.id)), rate, stop);
+    const blockedIds = new Set<string>();
+    let previousStage: readonly Retry[] = [];
+    for (const stage of inStages(this.#retries)) {
+      if (stop.aborted) return;
+      for (const id of await this.#findBlockedParents(previousStage)) blockedIds.add(id);
+      yield* this.#retryAll(stage.filter(({ letter }) => !blockedIds.has(letter.id)), rate, stop);
+      previousStage = stage;
+    }
   }
 
   /**

@@ -68,7 +68,8 @@ export function waitingParents(bq: BabelQueue, where: Where | undefined): TimerE
           ? `This plan starts parent jobs before their parts have finished (${
             listOf(parentIds)
           }). ` +
-            "They will not run again when the parts finish."
+            "They will not run again when the parts finish. A parent with a failed or cancelled " +
+            "part fails instead, unless its handler has 'allowFailedParts'."
           : `This plan leaves parent jobs that are waiting for their parts (${
             listOf(parentIds)
           }). ` +

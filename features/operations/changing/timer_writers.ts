@@ -29,6 +29,7 @@ import {
 import { batchSizeOf, throttle } from "../../redrive/batch.ts";
 import type { Source } from "../../redrive/source.ts";
 import { requireClient } from "../model/client_of.ts";
+import { findAncestorTimers } from "./ancestor_timers.ts";
 import { type DroppedJobs, planJobFailures } from "./dropped_jobs.ts";
 import { sendExtraTicks } from "./extra_ticks.ts";
 import { compileFilter } from "../filter/match.ts";
@@ -57,13 +58,16 @@ type ChangeTimers = (timers: readonly ListedTimer[], source: Source) => Promise<
 
 /** The number of matching timers whose job records are read in one call. */
 const MATCHES_PER_READ = 100;
+/** Maximum number of timers removed per store call. With its ancestors, a batch can have more. */
+const MAX_TIMERS_PER_DROP = 500;
 
 const TIMER_CHECKS = { where: LOOK_CHECKS.where, max: checkMaxOption, signal: abortSignal };
 
 /**
  * Plans to remove timers permanently, including retries, parked timers and unreadable timers. It
- * does not need the broker. A job that waits for a removed timer becomes `failed`. The next tick of
- * a schedule stays, unless it is parked.
+ * does not need the broker. A job that waits for a removed timer becomes `failed`. A parent job
+ * that is dropped together with its parts does not start. The next tick of a schedule stays, unless
+ * it is parked.
  *
  * @param bq A client with a companion.
  * @param queue The queue whose timers are removed.
@@ -82,7 +86,10 @@ export async function planDropTimers(
     await keep?.(
       timers.map((timer) => exportLine(toMessage(bq, timer), bq.transport.name)),
     );
-    await dropTimers(await linkOf(bq), timers.map(({ record }) => record));
+    const records = timers.map(({ record }) => record);
+    while (records.length > 0) {
+      await dropTimers(await linkOf(bq), records.splice(0, MAX_TIMERS_PER_DROP));
+    }
     return [];
   });
 }
@@ -330,12 +337,16 @@ function createTimerWrite(
 ): Write {
   return async function* (source, rate, stop) {
     const takeIfPlanned = (timer: ListedTimer): boolean => plannedHashes.delete(hashTimer(timer));
-    for await (
-      const batch of timerPages(await linkOf(bq), source.queue, takeIfPlanned, batchSizeOf(rate))
-    ) {
+    const link = await linkOf(bq);
+    for await (const page of timerPages(link, source.queue, takeIfPlanned, batchSizeOf(rate))) {
       if (stop.aborted) return;
-      if (batch.length === 0) continue;
+      if (page.length === 0) continue;
       const startMs = source.clock.elapsed();
+      // Failing a job can start its parent, so the parent's timer must be gone by then.
+      const ancestors = jobs.failJobs && plannedHashes.size > 0
+        ? await findAncestorTimers(link, source.queue, page.map((timer) => toMessage(bq, timer).id))
+        : [];
+      const batch = [...page, ...ancestors.filter(takeIfPlanned)];
       const errors = await change(batch, source);
       const jobErrors = await jobs.failJobs?.(batch.map((timer) => toMessage(bq, timer))) ?? [];
       const failed = errors.length;

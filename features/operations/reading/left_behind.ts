@@ -17,7 +17,7 @@ const REMEDY = "If you are moving a queue, keep the same companion, or copy the 
   "whole store";
 const JOB_TEXT = "the export contains the messages of jobs, but the jobs' states stay in the " +
   "companion. If you import the messages with a different companion, cancelled jobs will run, " +
-  `and parent jobs will wait for their parts until their deadline. ${REMEDY}`;
+  `and parent jobs will wait until their deadline, and then fail. ${REMEDY}`;
 const SCHEDULE_TEXT = "the export contains a schedule's next tick (its next run), but the " +
   "schedule itself stays in the companion. If you import the tick with a different companion, " +
   `the tick will run twice. ${REMEDY}`;

@@ -1,0 +1,93 @@
+/**
+ * Warns of a job retry that will leave a _parent_ failed. A parent is a job that waits for other
+ * jobs, its _parts_. It fails unless they all succeed, and only its own retry starts it again.
+ *
+ * @module
+ */
+
+import { partIdsOf } from "../../jobs/groups.ts";
+import { isInQueues } from "../model/job_records.ts";
+import type { Retry, RetryChoice } from "./retry_choice.ts";
+
+/** A warning names at most this many jobs. */
+const MAX_NAMES = 3;
+
+/** @param queues The allowed queues. A parent on another queue is counted, but not named. */
+export function parentWarnings(
+  choice: RetryChoice,
+  queues: readonly string[] | undefined,
+): string[] {
+  const retries = [...choice.taken.values()].filter(({ isLeftover }) => !isLeftover);
+  const retriedIds = new Set(retries.map(({ letter }) => letter.id));
+  return [
+    ...omittedParentWarnings(choice, retriedIds, queues),
+    ...missingPartWarnings(choice, retries, retriedIds),
+  ];
+}
+
+/**
+ * Warns if the plan takes parts without their failed ancestors. A parent fails with its own error,
+ * so a filter for one cause often matches only the parts.
+ */
+function omittedParentWarnings(
+  choice: RetryChoice,
+  retriedIds: ReadonlySet<string>,
+  queues: readonly string[] | undefined,
+): string[] {
+  const { recordsById } = choice;
+  // The topmost ancestor comes first, because its retry takes the others along.
+  const ancestorIds = new Set([...retriedIds].flatMap((id) => choice.ancestorsOf(id).reverse()));
+  const omittedIds = [...ancestorIds].filter((id) =>
+    !retriedIds.has(id) && recordsById.get(id)!.state === "failed"
+  );
+  if (omittedIds.length === 0) return [];
+  const names = omittedIds.filter((id) => isInQueues(queues, recordsById.get(id)!))
+    .slice(0, MAX_NAMES).map((id) => `'${id}'`).join(" and ");
+  return [
+    `The plan retries parts of jobs, but omits ${omittedIds.length} of their failed parent jobs` +
+    `${names && `, such as ${names}`}. The parents stay failed until you retry them too.`,
+  ];
+}
+
+/** Warns if the plan takes parents with a part that can no longer succeed. */
+function missingPartWarnings(
+  choice: RetryChoice,
+  retries: readonly Retry[],
+  retriedIds: ReadonlySet<string>,
+): string[] {
+  const obstacleById = new Map<string, string>();
+  for (const retry of retries) {
+    const obstacle = findObstacle(choice, retry);
+    if (obstacle === undefined) continue;
+    // A part cannot be published on its own, so name the topmost job that fails with it.
+    const { id } = retry.letter;
+    obstacleById.set(choice.ancestorsOf(id).findLast((id) => retriedIds.has(id)) ?? id, obstacle);
+  }
+  const [first] = obstacleById;
+  if (first === undefined) return [];
+  const [id, obstacle] = first;
+  const others = obstacleById.size > 1
+    ? ` ${obstacleById.size - 1} more of the plan's jobs cannot succeed without a lost part either.`
+    : "";
+  return [
+    `Job '${id}' will fail again, unless the handler has 'allowFailedParts', because ` +
+    `${obstacle}. Publish the job again instead.${others}`,
+  ];
+}
+
+/** Returns why not all parts of a retried job can succeed, or undefined if they can. */
+function findObstacle(
+  { recordsById, unretriableParts }: RetryChoice,
+  { letter, record, isParent }: Retry,
+): string | undefined {
+  if (!isParent) {
+    return letter.seed === undefined ? undefined : "its parts have expired or were replaced";
+  }
+  for (const partId of partIdsOf(record!.group!)) {
+    const state = recordsById.get(partId)?.state;
+    if (state === undefined) return `the part '${partId}' has expired`;
+    if (state === "cancelled") return `the part '${partId}' was cancelled`;
+    if (unretriableParts.has(partId)) return `the part '${partId}' cannot be retried`;
+  }
+  return undefined;
+}

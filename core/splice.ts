@@ -115,6 +115,27 @@ export function resetForRedrive(
   return { ...otherFields, attempts: 0 };
 }
 
+/**
+ * Resets a valid envelope like {@linkcode resetForRedrive}, and moves `meta` and `attempts` to its
+ * end, where the encoder writes them. Another SDK may have written them anywhere.
+ *
+ * @param traceId Replaces the body's `trace_id`, if given.
+ */
+export function resetWithMetaLast(body: Uint8Array, traceId?: string): Uint8Array {
+  const text = editText(textOf(body), { deadLetter: null });
+  const layout = scanValidObject(text);
+  const isMoved = (name: string): boolean =>
+    name === "meta" || name === "attempts" || (name === "trace_id" && traceId !== undefined);
+  return encodeUtf8(rebuildObject(text, layout, {
+    change: ({ name }) => isMoved(name) ? null : undefined,
+    last: [
+      traceId && `"trace_id":${JSON.stringify(traceId)}`,
+      `"meta":${sliceValue(text, lastMember(layout, "meta")!)}`,
+      '"attempts":0',
+    ],
+  }));
+}
+
 const ATTEMPTS_PREFIX = '},"attempts":';
 const MINUS = 0x2d;
 const CLOSE_OBJECT = 0x7d;

@@ -7,7 +7,7 @@
  * @module
  */
 
-import { BabelQueueError } from "../../core/errors.ts";
+import { BabelQueueError, NonRetriableError } from "../../core/errors.ts";
 import type { JsonObject } from "../../core/envelope.ts";
 import { deliveryOf, type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
 import { isInstruction } from "../../runtime/delivery/outage.ts";
@@ -121,6 +121,12 @@ export function withTransaction<
     // After a conflict, a `RerunError` asks the worker to rerun the message with freshly decoded
     // data. User code may have caught that error, and be calling again with the modified data.
     if (isWorkerContext(ctx)) ctx["~run"].throwIfRerunRequested();
+    if (isWorkerContext(ctx) && ctx["~run"].isListingParts) {
+      throw new NonRetriableError(
+        "Cannot use 'withTransaction' in a job's 'after': it would mark the message as handled, " +
+          "and the job's handler would be skipped. Commit those writes in an ordinary transaction",
+      );
+    }
     const ownIdentity = identify(ctx, settings.key);
     const heldClaim = findHeldClaim(ctx, store, settings.key && ownIdentity?.id);
     const snapshot = takeSnapshot(data);

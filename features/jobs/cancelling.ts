@@ -24,27 +24,50 @@
 
 import { projectionOf } from "../../core/projection.ts";
 import { decodeTimer } from "../companion/timers/timer.ts";
-import { type Groups, partIdsOf } from "./groups.ts";
+import { type Groups, partIdsIn } from "./groups.ts";
 import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import { belongsToOtherStart } from "./starts.ts";
 
+const MAX_CONCURRENT_DROPS = 10;
+
 /**
- * Cancels a job and its parts. Returns true if the job had a record and was unfinished. If a call
+ * Cancels a job and its parts, to any depth. Returns true if the job had a record and was unfinished. If a call
  * fails partway, calling again completes it.
  */
 export async function cancelJob(records: Records, groups: Groups, id: string): Promise<boolean> {
   const { found: job, wasUnfinished } = await markCancelled(records, id);
-  const { state, group } = job.record!;
-  if (state !== "cancelled") return false;
+  if (job.record!.state !== "cancelled") return false;
   await groups.recordPartChange(id, job.record!);
-  // Writes that pass the same object as their key may be batched into one call of the store.
-  const batchKey = {};
-  await Promise.all(
-    (group ? partIdsOf(group) : []).map((partId) => markCancelled(records, partId, batchKey)),
-  );
+  await cancelParts(records, job.record!);
   await dropIfStillTimer(records, id, job);
   return wasUnfinished;
+}
+
+/**
+ * Cancels a job's parts, one level at a time. It descends through finished parts too, because their
+ * own parts may still wait. A part that splits meanwhile either is found with its parts, or finds
+ * the cancel and stores none.
+ */
+async function cancelParts(records: Records, parent: JobRecord): Promise<void> {
+  // Writes that pass the same object as their key may be batched into one call of the store.
+  const batchKey = {};
+  const cancelledParents: (readonly [id: string, job: VersionedRecord])[] = [];
+  for (let ids = partIdsIn(parent); ids.length > 0;) {
+    const parts = await Promise.all(
+      ids.map(async (id) => [id, (await markCancelled(records, id, batchKey)).found] as const),
+    );
+    for (const part of parts) {
+      const { group, state } = part[1].record!;
+      if (group && state === "cancelled") cancelledParents.push(part);
+    }
+    ids = parts.flatMap(([, { record }]) => partIdsIn(record));
+  }
+  // Their timers would otherwise stay until their deadlines. Each takes a call of its own.
+  while (cancelledParents.length > 0) {
+    const batch = cancelledParents.splice(0, MAX_CONCURRENT_DROPS);
+    await Promise.all(batch.map(([id, job]) => dropIfStillTimer(records, id, job)));
+  }
 }
 
 /** Drops the message of a cancelled job, if that message is still a timer in the store. */
@@ -101,10 +124,12 @@ export async function markDropped(
 /**
  * Returns true if a message with a cancelled id is a new job: it was created after the dropped
  * message, and not before the last cancel. If either creation time is unknown, it returns false.
+ * A split job knows the creation time of its message even before that is dropped.
  */
 export function isNewJobAfterCancel(record: JobRecord | undefined, body: Uint8Array): boolean {
   return record?.state === "cancelled" && !precedesCancel(record, body) &&
-    (readCreatedAt(body) ?? 0) > (record.droppedCreatedAt ?? Infinity);
+    (readCreatedAt(body) ?? 0) >
+      (record.droppedCreatedAt ?? record.group?.splitFrom?.createdAtMs ?? Infinity);
 }
 
 /** Returns true if a message was created while a cancelled record, now expired, held its id. */

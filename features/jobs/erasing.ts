@@ -1,6 +1,6 @@
 /**
  * Implements `Jobs.erase`, which removes results, progress and errors from the stored _records_ of
- * a job and its _parts_ (the jobs that it waits for). The records themselves stay: without a
+ * a job and its _parts_ (the jobs that it waits for), to any depth. The records themselves stay: without a
  * record, a cancelled job's message would run, and a done job's id could be used again.
  *
  * A pending retry is dropped only when it is due, or by `bq timers drop`, so `erase` returns false
@@ -11,7 +11,7 @@
  */
 
 import { cancelJob, dropIfStillTimer } from "./cancelling.ts";
-import { type Groups, partIdsOf } from "./groups.ts";
+import { type Groups, partIdsIn } from "./groups.ts";
 import { isFinal, type JobRecord, withoutHandlerData } from "./record_format.ts";
 import type { Edit, Records } from "./record_store.ts";
 
@@ -20,11 +20,21 @@ import type { Edit, Records } from "./record_store.ts";
  * may still store a result. If a call fails partway, calling again completes it.
  */
 export async function eraseJob(records: Records, groups: Groups, id: string): Promise<boolean> {
-  // Erase the parent first, so that it cannot be retried once a part has lost its result.
-  const job = await eraseRecord(records, groups, id, {});
+  // Requests that pass the same object as their key may be batched into one call of the store.
+  const batchKey = {};
+  // Erase each parent before its parts, so that it cannot be retried once a part has lost its result.
+  const job = await eraseRecord(records, groups, id, batchKey);
   if (job === undefined) return true;
   await groups.recordPartChange(id, job);
-  return ![job, ...await eraseParts(records, groups, job)].some(mayStillRun);
+  let isComplete = !mayStillRun(job);
+  for (let ids = partIdsIn(job); ids.length > 0;) {
+    const parts = await Promise.all(
+      ids.map((id) => eraseRecord(records, groups, id, batchKey, job)),
+    );
+    isComplete &&= !parts.some(mayStillRun);
+    ids = parts.flatMap(partIdsIn);
+  }
+  return isComplete;
 }
 
 /**
@@ -40,23 +50,19 @@ export async function eraseReplacedParts(
   const eraseIfFinal: Edit = (record) =>
     record && isFinal(record.state) ? { record: withoutHandlerData(record) } : undefined;
   const batchKey = {};
-  await Promise.all(
-    partIdsOf(replaced.group).map((id) => records.change(id, eraseIfFinal, undefined, batchKey)),
-  );
+  for (let ids = partIdsIn(replaced); ids.length > 0;) {
+    const parts = await Promise.all(
+      ids.map((id) => records.change(id, eraseIfFinal, undefined, batchKey)),
+    );
+    ids = parts.flatMap(({ record }) => partIdsIn(record));
+  }
 }
 
-function eraseParts(
-  records: Records,
-  groups: Groups,
-  parent: JobRecord,
-): Promise<(JobRecord | undefined)[]> {
-  // Requests that pass the same object as their key may be batched into one call of the store.
-  const batchKey = {};
-  const partIds = parent.group ? partIdsOf(parent.group) : [];
-  return Promise.all(partIds.map((id) => eraseRecord(records, groups, id, batchKey, parent)));
-}
-
-/** Erases one record and returns what remains. A part's `parent` is read if it is not passed. */
+/**
+ * Erases one record and returns what remains.
+ *
+ * @param parent For a part, the job that is being erased. Without it, the part's parent is read.
+ */
 async function eraseRecord(
   records: Records,
   groups: Groups,

@@ -5,20 +5,17 @@
  * @module
  */
 
+import { PARTS_MEMBER } from "../../core/contract.ts";
 import { BabelQueueError } from "../../core/errors.ts";
+import { projectionOf } from "../../core/projection.ts";
+import { uuid } from "../../core/uuid.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
-import { queueOf } from "../../runtime/api/message.ts";
-import type { PublishOptions } from "../../runtime/api/publish_options.ts";
-import { reportThrown, rethrowWithIndex } from "../../runtime/publish/publish_errors.ts";
+import { reportThrown } from "../../runtime/publish/publish_errors.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
+import { decodeTimer } from "../companion/timers/timer.ts";
+import { withMeta } from "../companion/timers/versions.ts";
 import { eraseReplacedParts } from "./erasing.ts";
-import {
-  DEFAULT_DEADLINE_MS,
-  initialDeadline,
-  isMissingParts,
-  newGroup,
-  partIdsOf,
-} from "./groups.ts";
+import { initialDeadline, isMissingParts, newGroup, partIdsOf } from "./groups.ts";
 import {
   buildTimer,
   buildWaitingRecord,
@@ -30,16 +27,18 @@ import {
   toPublishError,
   withMessageVersion,
 } from "./new_job.ts";
+import type { PartBuilder, PartOrigin } from "./new_parts.ts";
 import { type Group, isFinal, type JobRecord } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
-import type { JobPart, JobPublishOptions } from "./types.ts";
+import type { JobPublishOptions } from "./types.ts";
 
 export class GroupPublisher {
   readonly #client: ClientInternals;
   readonly #records: Records;
-  #hasWarnedOfDefaultQueue = false;
+  readonly #parts: PartBuilder;
 
-  constructor(client: ClientInternals, records: Records) {
+  constructor(client: ClientInternals, records: Records, parts: PartBuilder) {
+    this.#parts = parts;
     this.#client = client;
     this.#records = records;
   }
@@ -61,7 +60,7 @@ export class GroupPublisher {
     const records = this.#records;
     const prepared = withMessageVersion(
       records,
-      await this.#prepare(message, data, options),
+      await this.#parts.prepare(message, data, options),
       restart,
     );
     const { id } = prepared;
@@ -105,25 +104,16 @@ export class GroupPublisher {
           `Cannot publish job '${id}' with ${after.length} parts: ${reason}`,
         );
       }
-      const parts = await this.#prepareParts(after, partIdsOf(group), options);
-      this.#warnOfDefaultQueue(after, parts, options.queue);
+      const { signal, timeoutMs, queue } = options;
+      const traceId = await this.#traceIdOf(prepared, startsNewJob ? undefined : existingJob.record)
+        .catch(reportAndThrow);
+      const origin = { signal, timeoutMs, queue, traceId } as PartOrigin;
+      const parts = await this.#parts.prepareParts(after, partIdsOf(group), origin);
       const parentWrite = startsNewJob
         ? this.#buildParentWrite(prepared, group, parts, deadlineMs, existingJob)
         : undefined;
       const { expiresAtMs } = parentWrite?.record ?? existingJob.record!;
-      const partWrites = parts.map((part) => {
-        const timer = buildTimer(records, part, computeDueTime(records, part));
-        const record = buildWaitingRecord(records, part, timer.dueAtMs, {
-          timerId: timer.id,
-          parentId: id,
-        });
-        // The parent reads its parts' results, so their records must last as long as its own.
-        const extendedRecord = {
-          ...record,
-          expiresAtMs: Math.max(record.expiresAtMs, expiresAtMs),
-        };
-        return { id: part.id, record: extendedRecord, timers: [timer] };
-      });
+      const partWrites = parts.map((part) => this.#parts.buildWrite(part, id, expiresAtMs));
       options.signal?.throwIfAborted();
       if (parentWrite) {
         const written = await records.replace(id, existingJob, parentWrite).catch(throwWriteError);
@@ -133,7 +123,7 @@ export class GroupPublisher {
       // earlier publish has stored stays as it is.
       const batchKey = {};
       const results = await Promise.allSettled(
-        partWrites.map((write) => records.replace(write.id, {}, write, batchKey)),
+        partWrites.map((write, index) => records.replace(parts[index]!.id, {}, write, batchKey)),
       );
       // The job is stored, so a failure here must not fail the publish.
       if (parentWrite) await eraseReplacedParts(records, existingJob.record).catch(() => {});
@@ -160,8 +150,9 @@ export class GroupPublisher {
     const nowMs = records.now();
     const partDueTimes = parts.map((part) => computeDueTime(records, part));
     const dueAtMs = Math.max(notBeforeMs, initialDeadline(partDueTimes, deadlineMs, nowMs));
-    const timer = buildTimer(records, prepared, dueAtMs, existingJob);
-    const group = { ...emptyGroup, notBeforeMs, deadlineMs: deadlineMs ?? DEFAULT_DEADLINE_MS };
+    const body = withMeta(prepared.body, PARTS_MEMBER, emptyGroup.seed);
+    const timer = buildTimer(records, { ...prepared, body }, dueAtMs, existingJob);
+    const group = { ...emptyGroup, notBeforeMs, deadlineMs };
     const record = buildWaitingRecord(records, prepared, timer.dueAtMs, {
       timerId: timer.id,
       group,
@@ -170,68 +161,10 @@ export class GroupPublisher {
     return { record, timers: [timer] };
   }
 
-  /**
-   * Warns once if a parent names a queue and a part does not. Parts do not inherit the queue, and
-   * the default queue may have no worker.
-   */
-  #warnOfDefaultQueue(
-    parts: readonly JobPart[],
-    preparedParts: readonly PreparedMessage[],
-    parentQueue: string | undefined,
-  ): void {
-    const { queue: defaultQueue } = this.#client;
-    if (
-      this.#hasWarnedOfDefaultQueue || parentQueue === undefined || parentQueue === defaultQueue
-    ) return;
-    this.#hasWarnedOfDefaultQueue = parts.some((part, index) =>
-      (part.queue ?? queueOf(part.message)) === undefined &&
-      preparedParts[index]!.queue === defaultQueue
-    );
-    if (!this.#hasWarnedOfDefaultQueue) return;
-    const message =
-      `a job is being published to '${parentQueue}', but its parts go to the default queue ` +
-      `'${defaultQueue}', because parts do not inherit the job's queue. To choose their queue, ` +
-      "set 'queue' on each part";
-    this.#client.emit({ level: "warn", type: "warning", code: "partsOnDefaultQueue", message });
-  }
-
-  /** Prepares all parts before any write, so that nothing is stored if a part is invalid. */
-  async #prepareParts(
-    parts: readonly JobPart[],
-    ids: readonly string[],
-    { signal, timeoutMs, traceId }: PublishOptions,
-  ): Promise<PreparedMessage[]> {
-    const inherited = { signal, timeoutMs, traceId };
-    const results = await Promise.allSettled(
-      parts.map(({ message, data, ...partOptions }, index) => {
-        const options = { ...inherited, ...partOptions, messageId: ids[index] } as PublishOptions;
-        return this.#prepare(message as Message, data, options).catch(
-          rethrowWithIndex(index, "after"),
-        );
-      }),
-    );
-    return results.map((result) => {
-      if (result.status === "rejected") throw result.reason;
-      return result.value;
-    });
-  }
-
-  /** Runs the steps of a publish, but captures the encoded message instead of sending it. */
-  async #prepare(
-    message: Message,
-    data: unknown,
-    options: PublishOptions,
-  ): Promise<PreparedMessage> {
-    let prepared: PreparedMessage | undefined;
-    const capture = (encoded: PreparedMessage): Promise<void> => {
-      prepared = encoded;
-      return Promise.resolve();
-    };
-    await this.#client.publishInto(capture, message, data, options);
-    if (prepared !== undefined) return prepared;
-    throw new BabelQueueError(
-      "publish_failed",
-      "Cannot publish a job: a plugin skipped the publish",
-    );
+  /** Returns the trace id of a parent's message. A repeated publish takes it from the stored one. */
+  async #traceIdOf(prepared: PreparedMessage, stored?: JobRecord): Promise<string> {
+    const entry = stored?.timerId && await this.#records.readTimer(stored.timerId);
+    const body = entry ? decodeTimer(entry.data).message.body : prepared.body;
+    return projectionOf(body, !entry)?.traceId ?? uuid();
   }
 }

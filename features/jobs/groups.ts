@@ -5,7 +5,8 @@
  * 1. The parent's message is stored as a _timer_, which workers _release_ (send to the broker) when
  *    it is due. At first it is due at the deadline for the parts.
  * 2. A part that ends sets its bit in `group.bits`, so a part that is delivered twice counts once.
- * 3. The write that sets the last bit also brings the timer forward, and the parent runs.
+ * 3. The write that sets the last bit also brings the timer forward. The parent then runs, if
+ *    `part_check.ts` finds that its parts are done.
  *
  * An operator can redrive a failed part, which clears its bit. The parent's timer may be gone by
  * then, so a worker that receives a parent asks `awaitsParts` whether it must still wait.
@@ -74,6 +75,11 @@ export function partIdsOf({ seed, total }: Pick<Group, "seed" | "total">): strin
   );
 }
 
+/** Returns the ids of a job's own parts. A job that is no parent has none. */
+export function partIdsIn(record: JobRecord | undefined): string[] {
+  return record?.group ? partIdsOf(record.group) : [];
+}
+
 /** Returns false for a part whose parent is cancelled, was restarted or has expired. */
 export function isPartOf(id: string, parent: JobRecord | undefined): boolean {
   return parent?.group !== undefined && parent.state !== "cancelled" &&
@@ -106,6 +112,22 @@ export async function isMissingParts(
     await sleep(clock, PARTS_POLL_MS, link.host.closing);
     signal?.throwIfAborted();
   }
+}
+
+/** A part's record, which is absent if it was never stored or has expired. */
+export type Part = VersionedRecord & { readonly id: string };
+
+/** Returns the parts' statuses. A part whose publisher died before storing it is `waiting`. */
+export function statusesOf(parts: readonly Part[], { updatedAtMs }: JobRecord): JobStatus[] {
+  return parts.map(({ id, record }) =>
+    record ? statusOf(id, record) : { id, state: "waiting", attempt: 0, updatedAtMs }
+  );
+}
+
+/** Returns a function that says whether the parent has counted the part at an index as ended. */
+export function endedFlagsOf({ bits }: Group): (index: number) => boolean {
+  const endedBits = fromBase64(bits)!;
+  return (index) => hasBit(endedBits, index);
 }
 
 type PartChange = readonly [id: string, state: JobState];
@@ -243,9 +265,9 @@ export class Groups {
     return (await this.#readPartsWithoutBit(group)).some(({ record }) => !isFinal(record?.state));
   }
 
-  #readPartsWithoutBit(group: Group): Promise<(VersionedRecord & { id: string })[]> {
-    const endedBits = fromBase64(group.bits)!;
-    return this.#readRecords(partIdsOf(group).filter((_, index) => !hasBit(endedBits, index)));
+  #readPartsWithoutBit(group: Group): Promise<Part[]> {
+    const hasEnded = endedFlagsOf(group);
+    return this.#readRecords(partIdsOf(group).filter((_, index) => !hasEnded(index)));
   }
 
   /**
@@ -279,50 +301,55 @@ export class Groups {
     return [{ ...entry!, version, dueAtMs, data: encodeTimer({ ...timer, dueAtMs, message }) }];
   }
 
-  /** Reads the parts' statuses. A part whose publisher died before storing it is `waiting`. */
-  async readPartStatuses({ group, updatedAtMs }: JobRecord): Promise<JobStatus[]> {
-    return (await this.#readParts(group)).map(({ id, record }) =>
-      record ? statusOf(id, record) : { id, state: "waiting", attempt: 0, updatedAtMs }
-    );
+  async readPartStatuses(parent: JobRecord): Promise<JobStatus[]> {
+    return statusesOf(await this.readParts(parent.group), parent);
   }
 
   /**
-   * Makes the records of done and failed parts expire with their parent's record. The store keeps a
-   * record as a timer that is due at its expiry, so `postpone` sets the new time. A failed part
-   * instead gets `keepFailedMs`, if that ends later.
+   * Makes the records of done and failed parts, at any depth, expire with their parent's record.
+   * The store keeps a record as a timer that is due at its expiry, so `postpone` sets the new time.
+   * A failed part instead gets `keepFailedMs`, if that ends later, and keeps its own parts.
    */
   async expireParts(
     { group, expiresAtMs }: JobRecord,
     { keepFailedMs = 0 }: Retention,
   ): Promise<void> {
     const records = this.#records;
-    const recordRefs: TimerVersion[] = [];
-    const keptParts: Promise<unknown>[] = [];
     const batchKey = {};
-    for (const part of await this.#readParts(group)) {
-      const { id, record, version } = part;
-      if (record?.state !== "done" && record?.state !== "failed") continue;
-      const keptUntilMs = record.updatedAtMs + Math.ceil(keepFailedMs);
-      if (record.state === "failed" && keptUntilMs > expiresAtMs) {
-        const kept = { ...record, outlivesParent: true, expiresAtMs: keptUntilMs } as const;
-        keptParts.push(records.replace(id, part, { record: kept }, batchKey, true));
-      } else recordRefs.push(records.refOf(id, version!));
-    }
-    await Promise.all(keptParts);
-    while (recordRefs.length > 0) {
-      const batch = recordRefs.splice(0, EXPIRY_BATCH_SIZE);
-      await records.call(
-        "store jobs",
-        (store, signal) => store.postpone(batch, expiresAtMs, signal),
-      );
+    for (let groups = [group!]; groups.length > 0;) {
+      const parts = await this.#readRecords(groups.flatMap(partIdsOf));
+      const recordRefs: TimerVersion[] = [];
+      const keptParts: Promise<unknown>[] = [];
+      groups = [];
+      for (const part of parts) {
+        const { id, record, version } = part;
+        if (record === undefined || !isFinal(record.state)) continue;
+        const keptUntilMs = record.updatedAtMs + Math.ceil(keepFailedMs);
+        if (record.state === "failed" && keptUntilMs > expiresAtMs) {
+          const kept = { ...record, outlivesParent: true, expiresAtMs: keptUntilMs } as const;
+          keptParts.push(records.replace(id, part, { record: kept }, batchKey, true));
+          continue;
+        }
+        // A cancelled part's record must still stop its message.
+        if (record.state !== "cancelled") recordRefs.push(records.refOf(id, version!));
+        if (record.group) groups.push(record.group);
+      }
+      await Promise.all(keptParts);
+      while (recordRefs.length > 0) {
+        const batch = recordRefs.splice(0, EXPIRY_BATCH_SIZE);
+        await records.call(
+          "store jobs",
+          (store, signal) => store.postpone(batch, expiresAtMs, signal),
+        );
+      }
     }
   }
 
-  #readParts(group: Group | undefined): Promise<(VersionedRecord & { id: string })[]> {
+  readParts(group: Group | undefined): Promise<Part[]> {
     return this.#readRecords(group ? partIdsOf(group) : []);
   }
 
-  #readRecords(ids: readonly string[]): Promise<(VersionedRecord & { id: string })[]> {
+  #readRecords(ids: readonly string[]): Promise<Part[]> {
     // Reads with the same key may be batched into one call of the store.
     const batchKey = {};
     return Promise.all(ids.map(async (id) => ({ id, ...await this.#records.read(id, batchKey) })));

@@ -16,7 +16,7 @@ import { projectionOf } from "../../core/projection.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { MAX_DELAY_MS } from "../../runtime/api/retry.ts";
 import { versionOf } from "../companion/timers/versions.ts";
-import { precedesCancel } from "./cancelling.ts";
+import { inheritedCancelTime, precedesCancel } from "./cancelling.ts";
 import {
   expiryOf,
   type HandlerOutput,
@@ -28,6 +28,7 @@ import {
 } from "./record_format.ts";
 import { stringifyStored } from "./record_json.ts";
 import type { Edit, Records, VersionedRecord } from "./record_store.ts";
+import { isOwnedBy, type MessageOfJob, type Role, roleOf, seedIn } from "./split_messages.ts";
 import { belongsToOtherStart } from "./starts.ts";
 
 /** A _heartbeat_ stores the state `running`. A job that finishes before the first one skips it. */
@@ -47,7 +48,7 @@ export interface RunChange extends Pick<JobRecord, "state">, HandlerOutput {
   readonly delayMs?: number;
 }
 
-export class JobRun {
+export class JobRun implements MessageOfJob {
   /** The record and its version, as this run last read or wrote them. */
   storedJob: VersionedRecord;
   /** True once a write of this run has completed, even if it had nothing to change. */
@@ -98,6 +99,35 @@ export class JobRun {
       hasOutput(this.handlerOutput);
   }
 
+  /** What this message is to the job's record, as last seen. */
+  get role(): Role {
+    return roleOf(this, this.storedJob.record);
+  }
+
+  /** True if this message has waited for parts, even if their records are gone. */
+  get isParent(): boolean {
+    return this.seed !== undefined || this.parentRecord !== undefined;
+  }
+
+  /** The job's record, if it lists the parts of this message. */
+  get parentRecord(): JobRecord | undefined {
+    const { record } = this.storedJob;
+    return record?.group && isOwnedBy(record, this) ? record : undefined;
+  }
+
+  get seed(): string | undefined {
+    return seedIn(this.#ctx["~extendedMeta"]);
+  }
+
+  get consumer(): string {
+    return this.#ctx["~copyFor"] ?? this.#ctx.queue;
+  }
+
+  /** Returns true if the record is that of another message with the same id. */
+  isForeign(record: JobRecord | undefined): boolean {
+    return belongsToOtherStart(record, this) || !isOwnedBy(record, this);
+  }
+
   /** The stored progress from which the handler may resume, if any. */
   get lastProgress(): unknown {
     return this.#findResumableProgress(this.storedJob.record);
@@ -118,6 +148,7 @@ export class JobRun {
   #findResumableProgress(record: JobRecord | undefined): unknown {
     const progress = record?.progress === undefined ? record?.lastProgress : record.progress;
     if (progress === undefined || record!.state === "done") return undefined;
+    if (!isOwnedBy(record, this)) return undefined;
     const { queue, progressCreatedAt: createdAtMs = this.createdAtMs } = record!;
     return queue === this.#ctx.queue && createdAtMs === this.createdAtMs ? progress : undefined;
   }
@@ -195,7 +226,7 @@ export class JobRun {
     const fetchedJob = await this.#records.read(this.#ctx.messageId).catch(() => jobBeforeRead);
     // The id may be restarted as soon as this job is done. Keep the old record then, because this
     // run still needs it to expire the job's parts.
-    if (this.storedJob.record?.state === "done" && belongsToOtherStart(fetchedJob.record, this)) {
+    if (this.storedJob.record?.state === "done" && this.isForeign(fetchedJob.record)) {
       return;
     }
     // If `this.storedJob` changed during the read, the result may be stale. Then accept only a cancel.
@@ -220,7 +251,7 @@ export class JobRun {
     const { messageId, attempt } = this.#ctx;
     const edit: Edit = (record) =>
       record?.state === "cancelled" && record.attempt < attempt &&
-        !belongsToOtherStart(record, this)
+        !this.isForeign(record)
         ? { record: { ...record, attempt } }
         : undefined;
     return this.#records.change(messageId, edit, storedJob);
@@ -232,12 +263,24 @@ export class JobRun {
       const next = this.#nextRecord(record, change);
       return next && { record: next };
     };
-    return this.#enqueueWrite(() =>
-      this.#records.change(this.#ctx.messageId, edit, this.storedJob)
-    );
+    return this.writeInTurn(() => this.#records.change(this.#ctx.messageId, edit, this.storedJob));
   }
 
-  #enqueueWrite(write: () => Promise<VersionedRecord>): Promise<void> {
+  /** Gives the id to this message as a new job, if `mayReplace` allows. Returns the old record. */
+  async restartIf(
+    mayReplace: (record: JobRecord | undefined) => boolean,
+  ): Promise<JobRecord | undefined> {
+    let replaced: JobRecord | undefined;
+    const edit: Edit = (record) => {
+      replaced = mayReplace(record) ? record : undefined;
+      return replaced && { record: restartedRecord(this.#ctx, replaced, this.#records.now()) };
+    };
+    await this.writeInTurn(() => this.#records.change(this.#ctx.messageId, edit, this.storedJob));
+    return replaced;
+  }
+
+  /** Runs a write after this run's earlier ones, and keeps the record that it returns. */
+  writeInTurn(write: () => Promise<VersionedRecord>): Promise<void> {
     const writing = (this.#writeQueueTail ?? Promise.resolve()).then(async () => {
       const progress = this.#progress;
       const storedJob = await write();
@@ -259,7 +302,7 @@ export class JobRun {
    */
   saveInterrupted(isRequeued: boolean): Promise<unknown> | undefined {
     if (!this.hasNewProgress && !(isRequeued && this.hasWritten)) return this.#writeQueueTail;
-    return this.#enqueueWrite(async () => {
+    return this.writeInTurn(async () => {
       const record = this.#nextRecord(this.storedJob.record, {
         state: isRequeued ? "waiting" : "running",
       });
@@ -276,7 +319,7 @@ export class JobRun {
     record: JobRecord | undefined,
     { failure, delayMs = 0, ...change }: RunChange,
   ): JobRecord | undefined {
-    if (belongsToOtherStart(record, this)) return undefined;
+    if (this.isForeign(record)) return undefined;
     const { attempt, queue, urn } = this.#ctx;
     const { error: _error, cause: _cause, progress: storedProgress, ...keptFields } = record ??
       {} as Partial<JobRecord>;
@@ -326,4 +369,22 @@ export class JobRun {
     const recordWhenDue = { ...changedRecord, updatedAtMs: updatedAtMs + addedMs };
     return { ...changedRecord, expiresAtMs: expiryOf(recordWhenDue, this.#retention) };
   }
+}
+
+/** Returns the record of a new job, which a received message starts in place of an ended one. */
+export function restartedRecord(
+  { queue, urn, delivery }: MessageContext,
+  replaced: JobRecord,
+  nowMs: number,
+): JobRecord {
+  const cancelledAtMs = inheritedCancelTime(replaced, delivery.body);
+  const record = {
+    state: "waiting",
+    attempt: 0,
+    queue,
+    urn,
+    cancelledAtMs,
+    updatedAtMs: nowMs,
+  } as const;
+  return { ...record, expiresAtMs: expiryOf(record) };
 }

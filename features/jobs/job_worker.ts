@@ -6,7 +6,7 @@
  * - `runDelivery` is a middleware outside all plugins. It drops a cancelled job, and stores how an
  *   attempt ended. User middleware can still fail after the handler, so a job is `done` only when
  *   all middleware has returned.
- * - `callHandler` wraps the handler itself, and captures its result.
+ * - `callHandler` wraps the handler itself; see `handler_calls.ts`.
  * - `failed` is the `onFinalFailure` hook.
  *
  * The idempotency plugin writes a _mark_ when a message is handled, and skips marked messages. No
@@ -23,41 +23,29 @@
  * @module
  */
 
-import { codeOf, messageOf } from "../../core/thrown.ts";
-import { BoundedMap } from "../../internal/util/bounded_map.ts";
+import { codeOf } from "../../core/thrown.ts";
 import type { MessageContext, WaitingJobs } from "../../runtime/api/context.ts";
-import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import { isFinalFailure, requestedDelayMs } from "../../runtime/delivery/decide.ts";
-import { PartialOutageError, toDependencyError } from "../../runtime/delivery/outage.ts";
-import {
-  inheritedCancelTime,
-  isNewJobAfterCancel,
-  markDropped,
-  precedesExpiry,
-} from "./cancelling.ts";
+import { toDependencyError } from "../../runtime/delivery/outage.ts";
+import { isNewJobAfterCancel, markDropped, precedesExpiry } from "./cancelling.ts";
+import { eraseReplacedParts } from "./erasing.ts";
 import type { Groups } from "./groups.ts";
-import { JobRun, type RunChange } from "./job_run.ts";
+import { HandlerCalls, idInUseError, type JobRoute, tryStoreResult } from "./handler_calls.ts";
+import { JobRun, restartedRecord, type RunChange } from "./job_run.ts";
+import type { PartBuilder } from "./new_parts.ts";
 import {
-  expiryOf,
-  type HandlerOutput,
   hasOutput,
   isFinal,
   type JobRecord,
   MAX_ID_LENGTH,
   type Retention,
-  toStorable,
-  toStoredMessage,
   UNFINISHED_RETENTION_MS,
 } from "./record_format.ts";
-import { eraseReplacedParts } from "./erasing.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
-import { REDRIVE_WAIT_MS, waitForRedrivenParts } from "./redrive_wait.ts";
+import { partsRunningError, waitForRedrivenParts } from "./redrive_wait.ts";
+import { Splitter } from "./splitting.ts";
 import { StartReads } from "./start_reads.ts";
-import { belongsToOtherStart } from "./starts.ts";
-import type { JobContext, JobHandler } from "./types.ts";
-
-/** How long a parent waits in its worker for redriven parts before it returns to the broker. */
-const PARENT_WAIT_MS = 60_000;
+import { awaitStore, throwStoreOutage } from "./store_waits.ts";
 
 /** How a handler's failed attempts are retried. */
 export interface RetryRules {
@@ -78,10 +66,10 @@ export class JobWorker {
   readonly #startReads: WeakMap<WaitingJobs, StartReads> = new WeakMap();
   #hasLastReadFailed = false;
   readonly #retryingContexts: Set<object> = new Set();
-  /** The URNs that have already caused a warning about a result that cannot be stored. */
-  readonly #warnedUrns: Map<string, true> = new BoundedMap(1_000);
+  readonly #handlerCalls: HandlerCalls;
 
-  constructor(records: Records, groups: Groups, retention: Retention) {
+  constructor(records: Records, groups: Groups, parts: PartBuilder, retention: Retention) {
+    this.#handlerCalls = new HandlerCalls(records, groups, new Splitter(records, parts));
     this.#records = records;
     this.#groups = groups;
     this.#retention = retention;
@@ -103,9 +91,10 @@ export class JobWorker {
   ): Promise<void> {
     if (!hasUsableId(ctx)) return await next();
     const run = await awaitStore(ctx, this.#beginRun(ctx));
-    if (run.isSuperseded) return;
-    const { record } = run.storedJob;
-    if (record?.state === "failed" || record?.group) {
+    const { role, storedJob: { record } } = run;
+    if (run.isSuperseded || role === "duplicate") return;
+    if (role === "successor" && !isFinal(record!.state)) throw idInUseError(ctx);
+    if (role === "owner" && (record?.state === "failed" || record?.group)) {
       await this.#reviveOrAwaitParts(ctx, run, record);
     }
     // While the store fails to take other jobs' results, prove that it accepts a write before
@@ -153,20 +142,19 @@ export class JobWorker {
         ctx,
         this.#groups.recordPartChange(ctx.messageId, { ...record, state: "running" }),
       );
+      // This job's own parent may have been redriven too, and must see it running before the wait.
+      await awaitStore(ctx, run.write({ state: "running" }));
       // Parts that were redriven together with this parent start at about the same time.
       if (record.group?.failed) {
         await ctx.untimed(waitForRedrivenParts(this.#records.clock, ctx.signal));
+        await awaitStore(ctx, run.write({ state: "running" }));
       }
-      await awaitStore(ctx, run.write({ state: "running" }));
     }
     const currentRecord = run.storedJob.record!;
     if (isFinal(currentRecord.state)) return;
     if (!await awaitStore(ctx, this.#groups.awaitsParts(currentRecord, ctx.delivery.body))) return;
     if (currentRecord.state === "running") await awaitStore(ctx, run.write({ state: "waiting" }));
-    const message = `Cannot start job '${ctx.messageId}' yet: one of its parts is running again`;
-    // The worker normally keeps the delivery for twice `leaseMs`, so pass half of the wait. There
-    // is no real lease here, so `leftMs`, its remaining time, is 0.
-    throw new ClaimedError(REDRIVE_WAIT_MS, message, { leaseMs: PARENT_WAIT_MS / 2, leftMs: 0 });
+    throw partsRunningError(ctx.messageId);
   }
 
   /** Runs the write that follows the handler. On failure the worker retries only the write. */
@@ -210,7 +198,7 @@ export class JobWorker {
     let replaced: JobRecord | undefined;
     const restartedJob = await this.#records.change(ctx.messageId, (record) => {
       replaced = isNewJobAfterCancel(record, ctx.delivery.body) ? record : undefined;
-      return replaced && { record: this.#buildRestartedRecord(ctx, replaced) };
+      return replaced && { record: restartedRecord(ctx, replaced, this.#records.now()) };
     }, job);
     await eraseReplacedParts(this.#records, replaced);
     return restartedJob;
@@ -227,23 +215,11 @@ export class JobWorker {
   ): Promise<VersionedRecord> {
     const record = precedesExpiry(cancelled, ctx.delivery.body)
       ? { ...cancelled, expiresAtMs: this.#records.now() + UNFINISHED_RETENTION_MS }
-      : this.#buildRestartedRecord(ctx, cancelled);
+      : restartedRecord(ctx, cancelled, this.#records.now());
     return this.#records.change(ctx.messageId, (current) => current ? undefined : { record }, job);
   }
 
-  #buildRestartedRecord({ queue, urn, delivery }: MessageContext, cancelled: JobRecord): JobRecord {
-    const record = {
-      state: "waiting",
-      attempt: 0,
-      queue,
-      urn,
-      cancelledAtMs: inheritedCancelTime(cancelled, delivery.body),
-      updatedAtMs: this.#records.now(),
-    } as const;
-    return { ...record, expiresAtMs: expiryOf(record) };
-  }
-
-  /** Runs the plugins and the handler. Rethrows their error, unless the job was cancelled. */
+  /** Runs the plugins and the handler. Rethrows their error, unless the job is cancelled or split. */
   async #runAttempt(
     ctx: MessageContext,
     run: JobRun,
@@ -262,6 +238,8 @@ export class JobWorker {
       await ctx.untilAborted(handling);
     } catch (error) {
       stopTracking();
+      // The job has a new message, which waits for the parts, so this one is no longer needed.
+      if (run.role === "duplicate" && !run.isCancelled) return;
       const change = run.isCancelled ? undefined : changeAfterError(error, ctx, run, retries);
       // A failed write must not change the outcome of the attempt.
       if (change) await ctx.untimed(run.write(change)).catch(() => {});
@@ -275,52 +253,22 @@ export class JobWorker {
     }
   }
 
-  /** Calls the user's handler with a `JobContext`, and keeps its result in the run. */
-  async callHandler(
-    handler: JobHandler<unknown>,
-    data: unknown,
-    ctx: MessageContext,
-  ): Promise<void> {
-    const run = this.#jobRuns.get(ctx["~run"]);
-    if (run) run.hasStarted = true;
-    const output = this.#toOutput(await handler(data, this.#toJobContext(ctx, run)), ctx);
-    if (run) run.handlerOutput = output;
-    if (run?.hasLateProgress && !run.isCancelled) warnOfLateProgress(ctx);
-    if (ctx["~run"].reason) throw ctx["~run"].reason;
-    // If `withTransaction` has committed the mark, store the result now: middleware may still fail.
-    if (run && ctx["~run"].hasMark && ctx.hasUserMiddleware) await tryStoreResult(ctx, run);
+  callHandler(route: JobRoute, data: unknown, ctx: MessageContext): Promise<void> {
+    return this.#handlerCalls.call(route, data, ctx, this.#jobRuns.get(ctx["~run"]));
   }
 
   /**
-   * Returns what to store for a handler's return value. A one-expression handler may return a value
-   * that cannot be stored, such as a `Response`. Its work has still succeeded, so the job is done,
-   * and its record gets the reason instead. An oversized result throws.
+   * Stores the final failure of a job, once per delivery. Returns false if only a duplicate of a
+   * split job's message has failed.
    */
-  #toOutput(value: unknown, ctx: MessageContext): HandlerOutput {
-    // A handler that was skipped because of its mark returns nothing. Keep the stored result then.
-    if (value === undefined) return {};
-    try {
-      return { result: toStorable(value, "result", ctx), resultError: undefined };
-    } catch (error) {
-      if (codeOf(error) === "non_retriable") throw error;
-      const resultError = describeRefusal(error, ctx);
-      if (!this.#warnedUrns.has(ctx.urn)) {
-        this.#warnedUrns.set(ctx.urn, true);
-        const message = `${resultError}; '${ctx.urn}' jobs that return such a value are done, ` +
-          "but jobs.result() rejects";
-        ctx.emit({ level: "warn", type: "warning", code: "resultIgnored", message });
-      }
-      return { result: undefined, resultError };
-    }
-  }
-
-  /** Stores the final failure of a job, once per delivery. */
-  async failed(error: unknown, ctx: MessageContext): Promise<void> {
-    if (!hasUsableId(ctx) || this.#deliveriesWithStoredFailure.has(ctx.delivery)) return;
+  async failed(error: unknown, ctx: MessageContext): Promise<boolean> {
+    if (!hasUsableId(ctx) || this.#deliveriesWithStoredFailure.has(ctx.delivery)) return true;
     const run = await awaitStore(ctx, this.#beginRun(ctx));
-    if (run.isSuperseded) return;
+    if (run.isSuperseded) return true;
     await awaitStore(ctx, this.#finishJob(ctx, run, { state: "failed", failure: { error } }));
+    if (run.role === "duplicate") return false;
     this.#deliveriesWithStoredFailure.add(ctx.delivery);
+    return true;
   }
 
   /** Stores the final state, unless the job is done or cancelled, and updates its parent. */
@@ -330,7 +278,7 @@ export class JobWorker {
       run.storedJob.record!.state === "failed";
     if (mayChangeState || run.isResultMissing) await run.write(change);
     const record = run.storedJob.record!;
-    if (belongsToOtherStart(record, run)) return;
+    if (run.isForeign(record)) return;
     if (record.parentId !== undefined) await this.#groups.recordPartChange(id, record);
     if (run.isCancelled) {
       // The cancel may have come too late, so record how far the job got.
@@ -339,68 +287,11 @@ export class JobWorker {
         createdAtMs: run.createdAtMs,
         run: outcome,
       });
-    } else if (record.group && record.state === "done") {
-      // If this fails, the parts merely expire later.
+    } else if (record.group && record.state === "done" && record.parentId === undefined) {
+      // This reaches nested parts too. If it fails, the parts merely expire later.
       await this.#groups.expireParts(record, this.#retention).catch(() => {});
     }
   }
-
-  /** Extends `ctx` in place, because `withTransaction` needs it to remain a `MessageContext`. */
-  #toJobContext(ctx: MessageContext, run: JobRun | undefined): JobContext {
-    let hasWarned = false;
-    let pendingYield: Promise<void> | undefined;
-    return Object.assign(ctx, {
-      lastProgress: structuredClone(run?.lastProgress),
-      // Never throws: that would fail a healthy job, or crash the process if called in a callback.
-      progress(value: unknown): Promise<void> {
-        try {
-          run?.progress(toStorable(value, "progress", ctx));
-        } catch (error) {
-          const message = `${describeRefusal(error, ctx)} (job '${ctx.messageId}')`;
-          if (!hasWarned) {
-            ctx.emit({ level: "warn", type: "warning", code: "progressIgnored", message });
-          }
-          hasWarned = true;
-        }
-        // Yields to the event loop if handlers have blocked it. Concurrent calls share the yield.
-        pendingYield ??= ctx.turn()?.then(() => {
-          pendingYield = undefined;
-        });
-        return pendingYield ?? Promise.resolve();
-      },
-      parts: async (): Promise<never[]> => {
-        const record = run?.storedJob.record;
-        return record
-          ? await this.#groups.readPartStatuses(record).catch(throwStoreOutage) as never[]
-          : [];
-      },
-    });
-  }
-}
-
-/**
- * Stores a result while the job is still `running`, because no attempt would produce it again after
- * a mark. It tries only once, so that an outage does not block user middleware. Returns false if
- * the write fails.
- */
-async function tryStoreResult(ctx: MessageContext, run: JobRun): Promise<boolean> {
-  if (!hasOutput(run.handlerOutput)) return true;
-  const writing = ctx.untimed(run.write({ ...run.handlerOutput, state: "running" }));
-  return await writing.then(() => true, () => false);
-}
-
-/** Says why a value was not stored. The error may quote a key or a getter's error, so redact it. */
-function describeRefusal(error: unknown, ctx: MessageContext): string {
-  return toStoredMessage(ctx.redactError(error));
-}
-
-/** Warns of progress after an abort. It is stored anyway: it may be a checkpoint in `finally`. */
-function warnOfLateProgress(ctx: MessageContext): void {
-  const message = `Job '${ctx.messageId}' reported progress after ctx.signal aborted, and then ` +
-    "returned. That progress may include work that was not done, so an attempt that resumes from " +
-    "ctx.lastProgress may skip work. To prevent this, call ctx.signal.throwIfAborted() before " +
-    "ctx.progress()";
-  ctx.emit({ level: "warn", type: "warning", code: "abortIgnored", message });
 }
 
 /** A message without a usable id still runs, but has no record. */
@@ -431,13 +322,4 @@ function changeAfterError(
   }
   const delayMs = requestedDelayMs(error, "retry_after") ?? retries.delayMsAfter(ctx.attempt);
   return { state: "retrying", failure: { error }, delayMs };
-}
-
-/** Awaits a store call outside the handler's timeout. A failure does not count as an attempt. */
-function awaitStore<T>(ctx: MessageContext, work: Promise<T>): Promise<T> {
-  return ctx.untimed(work.catch(throwStoreOutage));
-}
-
-function throwStoreOutage(cause: unknown): never {
-  throw new PartialOutageError(messageOf(cause), { cause });
 }

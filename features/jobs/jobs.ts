@@ -13,6 +13,7 @@ import {
   callable,
   checkOptions,
   duration,
+  flag,
   oneOf,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
@@ -20,7 +21,6 @@ import type { HandlerContext, MessageContext } from "../../runtime/api/context.t
 import type { ClientInternals } from "../../runtime/api/internals.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { Middleware } from "../../runtime/api/plugin.ts";
-import type { HandleOptions } from "../../runtime/api/router.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { Link } from "../companion/link.ts";
 import { cancelJob } from "./cancelling.ts";
@@ -28,8 +28,10 @@ import { failJobOfMessage } from "./ending.ts";
 import { eraseJob } from "./erasing.ts";
 import { GroupPublisher } from "./group_publishing.ts";
 import { Groups } from "./groups.ts";
+import type { JobRoute } from "./handler_calls.ts";
 import { JobWorker, type RetryRules } from "./job_worker.ts";
 import { MessageEnds } from "./message_ends.ts";
+import { PartBuilder } from "./new_parts.ts";
 import { checkJobOptions, JobPublisher } from "./publishing.ts";
 import { MAX_ID_LENGTH, type Retention, statusOf } from "./record_format.ts";
 import { Records } from "./record_store.ts";
@@ -41,11 +43,13 @@ import type {
   JobId,
   NoJob,
   OnlyJob,
+  ProgressOf,
   ResultOf,
   StatusOf,
   Typed,
 } from "./typed.ts";
 import type {
+  JobHandleOptions,
   JobHandler,
   JobPublishOptions,
   JobsOptions,
@@ -60,6 +64,7 @@ type Message = string | MessageDefinition<unknown, unknown>;
 interface Services {
   readonly records: Records;
   readonly groups: Groups;
+  readonly parts: PartBuilder;
   readonly publisher: JobPublisher;
   readonly groupPublisher: GroupPublisher;
   readonly messageEnds: MessageEnds;
@@ -79,9 +84,10 @@ interface Services {
  * const bq = new BabelQueue(memory(), { companion: true });
  * const jobs = new Jobs(bq);
  * jobs.handle("urn:babel:photos:resize", ({ name }) => `small-${name}`);
- * jobs.handle("urn:babel:albums:zip", async (_, ctx) => (await ctx.parts()).map((part) => part.result));
- * const after = ["a.jpg", "b.jpg"].map((name) => ({ message: "urn:babel:photos:resize", data: { name } }));
- * const id = await jobs.publish("urn:babel:albums:zip", {}, { after });
+ * jobs.handle("urn:babel:albums:zip", async (_, ctx) => (await ctx.parts()).map((part) => part.result), {
+ *   after: () => ["a.jpg", "b.jpg"].map((name) => ({ message: "urn:babel:photos:resize", data: { name } })),
+ * });
+ * const id = await jobs.publish("urn:babel:albums:zip", {});
  * const running = bq.run();
  * assert.deepEqual(await jobs.result(id), ["small-a.jpg", "small-b.jpg"]);
  * await bq.close();
@@ -140,7 +146,7 @@ export class Jobs {
   handle<Definition, Output>(
     message: Definition & AnyDefinition<Output> & OnlyJob<Definition>,
     handler: NoInfer<HandlerOf<Definition, Output>>,
-    options?: HandleOptions,
+    options?: NoInfer<JobHandleOptions<Output, ProgressOf<JobId<Definition>>>>,
   ): this;
   /**
    * Registers a job handler, like `bq.handle`. The handler's return value is the job's result. A
@@ -148,7 +154,7 @@ export class Jobs {
    *
    * @param message The URN, or a definition whose schema gives the data's type.
    * @param handler Receives the data, and a context with `progress` and `parts`.
-   * @param options The same options as for `bq.handle`.
+   * @param options The options of `bq.handle`, plus `after`, which creates the job's parts.
    * @returns This instance.
    * @throws {BabelQueueError} the same errors as `bq.handle`.
    *
@@ -173,19 +179,23 @@ export class Jobs {
   handle<Input = JsonObject, Output = Input>(
     message: string | (MessageDefinition<Input, Output> & NoJob),
     handler: NoInfer<JobHandler<Output>>,
-    options?: HandleOptions,
+    options?: NoInfer<JobHandleOptions<Output>>,
   ): this;
   handle<Input = JsonObject, Output = Input>(
     message: string | MessageDefinition<Input, Output>,
     handler: NoInfer<JobHandler<Output>>,
-    options: HandleOptions = {},
+    jobOptions: NoInfer<JobHandleOptions<Output>> = {},
   ): this {
     callable("handler", handler);
-    const { maxAttempts = this.#client.maxAttempts, onFinalFailure } = options ?? {};
+    const { after, allowFailedParts, ...options } = jobOptions ?? {};
+    if (after !== undefined) callable("after", after);
+    if (allowFailedParts !== undefined) flag("allowFailedParts", allowFailedParts);
+    const route = { handler, after, allowFailedParts } as JobRoute;
+    const { maxAttempts = this.#client.maxAttempts, onFinalFailure } = options;
     if (onFinalFailure !== undefined) callable("onFinalFailure", onFinalFailure);
     const retries: RetryRules = {
       maxAttempts,
-      delayMsAfter: (attempt) => this.#client.retryDelayMs(attempt, options ?? {}),
+      delayMsAfter: (attempt) => this.#client.retryDelayMs(attempt, options),
     };
     const asMessageContext = (ctx: HandlerContext): MessageContext => ctx as MessageContext;
     const jobMiddleware: Middleware = async (ctx, next) =>
@@ -202,15 +212,15 @@ export class Jobs {
       message as Message,
       (data, ctx) =>
         this.#services!.worker!.callHandler(
-          handler as JobHandler<unknown>,
+          route,
           data,
           asMessageContext(ctx),
         ),
       {
         ...options,
         onFinalFailure: async (error, ctx) => {
-          await (await this.#loadWorker()).failed(error, asMessageContext(ctx));
-          await onFinalFailure?.(error, ctx);
+          const hasFailed = await (await this.#loadWorker()).failed(error, asMessageContext(ctx));
+          if (hasFailed) await onFinalFailure?.(error, ctx);
         },
       },
     );
@@ -462,7 +472,7 @@ export class Jobs {
   }
 
   /**
-   * Cancels a job and its parts. A waiting job never starts, unless it is just about to. A running
+   * Cancels a job and its parts, to any depth. A waiting job never starts, unless it is just about to. A running
    * job has its `ctx.signal` aborted within a second. The job's message is neither retried nor
    * dead-lettered.
    *
@@ -527,14 +537,16 @@ export class Jobs {
 
   async #loadWorker(): Promise<JobWorker> {
     const services = await this.#loadServices();
-    return services.worker ??= new JobWorker(services.records, services.groups, this.#retention);
+    const { records, groups, parts } = services;
+    return services.worker ??= new JobWorker(records, groups, parts, this.#retention);
   }
 
   #getOrCreateServices(link: object): Services {
     if (this.#services !== undefined) return this.#services;
     const records = new Records(link as Link);
     const publisher = new JobPublisher(this.#client, records);
-    const groupPublisher = new GroupPublisher(this.#client, records);
+    const parts = new PartBuilder(this.#client, records);
+    const groupPublisher = new GroupPublisher(this.#client, records, parts);
     const groups = new Groups(records);
     const messageEnds = new MessageEnds(
       records.link,
@@ -542,7 +554,7 @@ export class Jobs {
     );
     // A timer that cannot be published is parked (set aside), which fails its job too.
     records.link.releaser.beforePark = (...args) => messageEnds.recordEnd(...args);
-    this.#services = { records, groups, publisher, groupPublisher, messageEnds };
+    this.#services = { records, groups, parts, publisher, groupPublisher, messageEnds };
     return this.#services;
   }
 }

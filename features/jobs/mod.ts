@@ -25,6 +25,7 @@ export { Jobs } from "./jobs.ts";
 export type { Job, JobId } from "./typed.ts";
 export type {
   JobContext,
+  JobHandleOptions,
   JobHandler,
   JobPart,
   JobPublishOptions,

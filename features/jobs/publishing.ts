@@ -51,7 +51,7 @@ import { PendingSend } from "./pending_send.ts";
 import type { JobRecord } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import { withSnapshots } from "./snapshot.ts";
-import type { JobPublishOptions } from "./types.ts";
+import type { JobPart, JobPublishOptions } from "./types.ts";
 
 const MAX_PARTS = 20_000;
 /** The time between the timeout of a send and the due time of its fallback. */
@@ -71,21 +71,16 @@ function checkRestart(name: string, value: unknown): void {
   refuseOption(name, value, 'true, false or "finished"');
 }
 
+const refuseCancelable = /* @__PURE__ */ forbiddenOption(
+  "omitted, because jobs.cancel() can cancel any job",
+);
+
 /**
  * Validates the options of a job, and those of its parts in the option `after`.
  *
  * @throws {BabelQueueError} `invalid_option`.
  */
 export function checkJobOptions(rawOptions: JobPublishOptions): JobPublishOptions {
-  const refuseCancelable = forbiddenOption("omitted, because jobs.cancel() can cancel any job");
-  const { timeoutMs: _timeoutMs, signal: _signal, ...messageChecks } = PUBLISH_CHECKS;
-  const partChecks = {
-    ...messageChecks,
-    cancelable: refuseCancelable,
-    messageId: forbiddenOption("omitted, because a part's id is derived from its parent job"),
-    message: acceptAnyValue,
-    data: acceptAnyValue,
-  };
   const checks = {
     ...PUBLISH_CHECKS,
     cancelable: refuseCancelable,
@@ -104,13 +99,29 @@ export function checkJobOptions(rawOptions: JobPublishOptions): JobPublishOption
     }
     return options;
   }
-  if (!Array.isArray(after)) refuseOption("after", after, "an array of parts");
+  return { ...options, after: checkParts(after) };
+}
+
+/**
+ * Validates a list of parts, and returns a copy that later changes of the list do not affect.
+ *
+ * @throws {BabelQueueError} `invalid_option`.
+ */
+export function checkParts(after: unknown): JobPart[] {
+  const { timeoutMs: _timeoutMs, signal: _signal, ...messageChecks } = PUBLISH_CHECKS;
+  const partChecks = {
+    ...messageChecks,
+    cancelable: refuseCancelable,
+    messageId: forbiddenOption("omitted, because a part's id is derived from its parent job"),
+    message: acceptAnyValue,
+    data: acceptAnyValue,
+  };
+  if (!Array.isArray(after)) return refuseOption("after", after, "an array of parts");
   if (after.length > MAX_PARTS) refuseOption("after.length", after.length, `at most ${MAX_PARTS}`);
-  const parts = Array.from(
-    after,
-    (part, index) => checkOptions(part, partChecks, `after[${index}].`),
+  return Array.from(
+    after as JobPart[],
+    (part, index) => withSnapshots(checkOptions(part, partChecks, `after[${index}].`)),
   );
-  return { ...options, after: parts.map(withSnapshots) };
 }
 
 export class JobPublisher {

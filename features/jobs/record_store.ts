@@ -24,6 +24,7 @@ import type { CallKind } from "../companion/store/call_kinds.ts";
 import { CallBatcher } from "../companion/store/call_line.ts";
 import type { Link } from "../companion/link.ts";
 import type { CompanionStore, StoredTimer, TimerSwap } from "../companion/store/store.ts";
+import { CALL_TIMEOUT_MS } from "../companion/store/store_calls.ts";
 import {
   decodeRecord,
   encodeRecord,
@@ -110,8 +111,9 @@ export class Records {
   call<T>(
     kind: CallKind,
     work: (store: CompanionStore, signal: AbortSignal) => Promise<T>,
+    timeoutMs?: number,
   ): Promise<T> {
-    return within(ROOT_CONTEXT, () => this.link.calls.call(kind, work));
+    return within(ROOT_CONTEXT, () => this.link.calls.call(kind, work, undefined, timeoutMs));
   }
 
   /** Reads a job's record. An expired record counts as absent, even before it is swept. */
@@ -181,31 +183,62 @@ export class Records {
    */
   async replace(
     id: string,
-    { version }: VersionedRecord,
-    { record, timers = [] }: Write,
+    current: VersionedRecord,
+    write: Write,
     batchKey?: object,
     evenIfFull?: boolean,
   ): Promise<VersionedRecord | undefined> {
-    const { writer, releaser, jobListeners } = this.link;
-    const entry: StoredTimer = {
+    const swap = this.#toSwap(id, current, write);
+    const bytes = swap.timers.reduce((sum, { data }) => sum + data.length, 0);
+    const ticket = { id: swap.timers[0]!.id, bytes, caller: batchKey, evenIfFull };
+    return await this.#swapBatcher.submit(swap, ticket) ? this.#announce(swap, write) : undefined;
+  }
+
+  /**
+   * Like `replace`, for a write with thousands of entries. It has a call of its own, so that it
+   * neither delays nor fails other writes, and gets a millisecond more for each entry.
+   */
+  async replaceAlone(
+    id: string,
+    current: VersionedRecord,
+    write: Write,
+  ): Promise<VersionedRecord | undefined> {
+    const swap = this.#toSwap(id, current, write);
+    const [isSwapped] = await this.call(
+      "store jobs",
+      (store, signal) => store.swap([swap], signal),
+      CALL_TIMEOUT_MS + swap.timers.length,
+    );
+    return isSwapped ? this.#announce(swap, write) : undefined;
+  }
+
+  /** Encodes a record as an entry of the store, with a new version. */
+  entryOf(id: string, record: JobRecord): StoredTimer {
+    return {
       id: this.#toTimerId(id),
-      version: writer.nextId(),
+      version: this.link.writer.nextId(),
       queue: this.#recordQueue,
       dueAtMs: record.expiresAtMs,
       data: encodeRecord(record),
     };
+  }
+
+  #toSwap(id: string, { version }: VersionedRecord, { record, timers = [] }: Write): TimerSwap {
+    const entry = this.entryOf(id, record);
     const expected = version === undefined ? null : { id: entry.id, queue: entry.queue, version };
-    const bytes = timers.reduce((sum, { data }) => sum + data.length, entry.data.length);
-    const swap = { expected, timers: [entry, ...timers] };
-    const batchingOptions = { id: entry.id, bytes, caller: batchKey, evenIfFull };
-    const isSwapped = await this.#swapBatcher.submit(swap, batchingOptions);
-    if (!isSwapped) return undefined;
+    return { expected, timers: [entry, ...timers] };
+  }
+
+  /** Tells this process about a stored write, and returns the record with its new version. */
+  #announce(swap: TimerSwap, { record, timers = [] }: Write): VersionedRecord {
+    const { releaser, jobListeners } = this.link;
+    const { id, version } = swap.timers[0]!;
     // The releaser is the loop that sends due timers to the broker. It may have to wake early.
     for (const timer of timers) releaser.stored(timer);
-    for (const listener of jobListeners.get(entry.id) ?? []) listener();
+    for (const listener of jobListeners.get(id) ?? []) listener();
     // An edge function that only publishes is short-lived, so it leaves the sweep to workers.
     if (this.runsJobs || !this.link.isAtEdge) this.sweep();
-    return { record, version: entry.version };
+    return { record, version };
   }
 
   /** Returns the reference by which the store removes or postpones this version of a record. */

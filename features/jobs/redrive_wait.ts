@@ -7,9 +7,20 @@
 
 import { type Clock, systemClock, timersAreFake, timersFireOnTheirOwn } from "../../core/clock.ts";
 import { sleep, withTimeout } from "../../internal/util/timeouts.ts";
+import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 
 /** How long a parent waits before it checks for redriven parts, and between later checks. */
-export const REDRIVE_WAIT_MS = 1_000;
+const REDRIVE_WAIT_MS = 1_000;
+/** How long a parent waits in its worker for redriven parts before it returns to the broker. */
+const PARENT_WAIT_MS = 60_000;
+
+/** Returns the error that makes the worker try a parent's delivery again later. */
+export function partsRunningError(id: string): ClaimedError {
+  const message = `Cannot start job '${id}' yet: one of its parts is running again`;
+  // The worker normally keeps the delivery for twice `leaseMs`, so pass half of the wait. There
+  // is no real lease here, so `leftMs`, its remaining time, is 0.
+  return new ClaimedError(REDRIVE_WAIT_MS, message, { leaseMs: PARENT_WAIT_MS / 2, leftMs: 0 });
+}
 
 /**
  * Sleeps for `REDRIVE_WAIT_MS` on the client's clock or in real time, whichever passes first,

@@ -8,6 +8,7 @@ import type { JsonObject } from "../../core/envelope.ts";
 import type { HandlerContext } from "../../runtime/api/context.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { MessageOptions, PublishOptions } from "../../runtime/api/publish_options.ts";
+import type { HandleOptions } from "../../runtime/api/router.ts";
 
 /** The state of a job. The last three are final. */
 export type JobState = "waiting" | "running" | "retrying" | "done" | "failed" | "cancelled";
@@ -65,8 +66,9 @@ export interface JobContext<Progress = unknown> extends HandlerContext {
    */
   readonly lastProgress?: Progress;
   /**
-   * Reads the status of each part, in the order of `after`. If the job runs because its deadline
-   * has passed, some parts may be unfinished. A job without parts gets an empty list.
+   * Reads the status of each part, in the order of `after`. All are `done`, unless the handler has
+   * `allowFailedParts`, the publisher's `deadlineMs` has passed, or an operator has sent the job
+   * early. A job without parts gets an empty list.
    */
   parts<Result = unknown>(): Promise<JobStatus<Result>[]>;
 }
@@ -77,6 +79,31 @@ export interface JobContext<Progress = unknown> extends HandlerContext {
  * `Jobs.result` rejects.
  */
 export type JobHandler<Data = JsonObject> = (data: Data, ctx: JobContext) => unknown;
+
+/** Options of {@linkcode Jobs.handle}. */
+export interface JobHandleOptions<Data = JsonObject, Progress = unknown> extends HandleOptions {
+  /**
+   * Runs before the handler, and returns the job's _parts_: up to 20,000 jobs, of 16 MiB in all.
+   * The job then waits for them without a slot, and its handler runs once they are done. If the
+   * list is empty, the handler runs at once. Parts may create parts of their own.
+   *
+   * It has the handler's timeout and retries, and may run again until its list is stored. It is not
+   * called for a job that was published with parts.
+   *
+   * @default {undefined}
+   */
+  readonly after?: (
+    data: Data,
+    ctx: JobContext<Progress>,
+  ) => readonly JobPart[] | PromiseLike<readonly JobPart[]>;
+  /**
+   * Runs the handler even if parts have failed, were cancelled or are unfinished at the deadline.
+   * Without it, such a job fails, and its handler does not run.
+   *
+   * @default {false}
+   */
+  readonly allowFailedParts?: boolean;
+}
 
 /** Options of {@linkcode Jobs}. */
 export interface JobsOptions {
@@ -122,17 +149,18 @@ export interface JobPublishOptions extends Omit<PublishOptions, "cancelable"> {
   readonly messageId?: string;
   /**
    * Up to 20,000 jobs, called _parts_, that are published together with this job. This job runs
-   * when all of them have ended, whether or not they succeeded.
+   * when all of them are done, and fails if one fails. A worker can create the parts instead; see
+   * {@linkcode JobHandleOptions}.
    *
    * @default {undefined}
    */
   readonly after?: readonly JobPart[];
   /**
-   * How long a job with `after` waits for its parts before it runs anyway, in milliseconds. It
+   * How long a job with `after` waits for unfinished parts before it runs anyway, in milliseconds. It
    * counts from the publish, or from the first part's due time if no part would be due by then.
-   * The default counts from the last part's due time.
+   * Without it, the job fails if a part is unfinished seven days after the last part's due time.
    *
-   * @default {604800000}
+   * @default {undefined}
    */
   readonly deadlineMs?: number;
   /**

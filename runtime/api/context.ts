@@ -171,6 +171,10 @@ export interface ContextParts {
   /** Reads the envelope; called once, on first use. */
   readonly readEnvelope: () => Envelope;
   readonly data: unknown;
+  /** The envelope's `meta`, unless it is known to have only the standard members. */
+  readonly extendedMeta?: JsonObject | undefined;
+  /** True if a webhook or a serverless function received the message. */
+  readonly isPushed?: boolean | undefined;
   /** The handler's option `bigint`. */
   readonly bigint: boolean | undefined;
   /** The client's limits on the size and nesting of a received body. */
@@ -197,6 +201,7 @@ export interface ContextParts {
     beforeMark: BeforeMark | undefined;
     checkKeys: KeyCheck | undefined;
     hasMark: boolean;
+    isListingParts: boolean;
     unfinishedTransactions: number;
     readonly permits?: { holdDuring(call: unknown): void } | undefined;
     outermostMiddleware: object | undefined;
@@ -363,6 +368,16 @@ export class MessageContext implements HandlerContext {
   /** Identifies the consumer group or subscription, on brokers where several can read one queue. */
   get "~copyFor"(): string | undefined {
     return this.#parts.copyFor?.(this.queue);
+  }
+
+  /** The envelope's `meta`, or undefined if it has no extension. It is cheaper than `envelope`. */
+  get "~extendedMeta"(): JsonObject | undefined {
+    return this.#parts.extendedMeta;
+  }
+
+  /** True if a webhook or a serverless function received the message. */
+  get "~isPushed"(): boolean {
+    return this.#parts.isPushed === true;
   }
 
   /** The handler's message definition and the client's plugins, which `gdpr` reads. */

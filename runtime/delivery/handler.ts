@@ -38,6 +38,7 @@ import {
   runLayers,
 } from "../api/plugin.ts";
 import type { Router } from "../api/router.ts";
+import type { Mode } from "./mode.ts";
 import type { Run } from "./run.ts";
 import type { ChargePoint } from "./waits.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
@@ -85,6 +86,7 @@ interface RunEnvironment {
   readonly runner: HandlerRunner;
   readonly router: Router;
   readonly transportName?: string | undefined;
+  readonly mode?: Pick<Mode, "isPushed">;
 }
 
 /** Adds a plugin to `runner`. Running handlers and open subscriptions keep their old plugins. */
@@ -164,7 +166,7 @@ function withInnerExtend(wrapper: Subscription, inner: Subscription): Subscripti
 
 /** Creates the `ctx` that a run's middleware and its handler or hook receive. */
 export function createContext(
-  { runner, router }: RunEnvironment,
+  { runner, router, mode }: RunEnvironment,
   active: ActiveDelivery,
   run: Run,
   { route, body }: Pick<Dispatch, "route" | "body">,
@@ -188,6 +190,8 @@ export function createContext(
     readEnvelope: () =>
       envelopeFor(body, message, metaForHandler(delivery.body, route.bigint, body)),
     data: body.data,
+    extendedMeta: body.canonical ? undefined : body.meta,
+    isPushed: mode?.isPushed,
     bigint: route.bigint,
     limits: runner.limits,
     copyFor: runner.copyFor,

@@ -63,6 +63,8 @@ export class Run {
   saveProgress: SaveProgress | undefined;
   /** True once the handler's transaction has marked the message as processed (idempotency). */
   hasMark = false;
+  /** True while a job's `after` runs. The message must not be marked before its handler has run. */
+  isListingParts = false;
   /** How many calls of `withTransaction` are in progress, or have failed after an abort. */
   unfinishedTransactions = 0;
   /** True if this run counts towards a rate limit. */
@@ -72,7 +74,10 @@ export class Run {
    * rolled back its transaction. Undefined for a hook, which cannot request one.
    */
   rerunCount: number | undefined;
-  /** The error that requests a rerun. The run ends with it, even if user code catches it. */
+  /**
+   * The error that requests a rerun, or postpones a job. The run ends with it, even if user code
+   * catches it.
+   */
   rerun: Error | undefined;
   /** The reason for the first abort; undefined if the run has not been aborted. */
   reason: Error | undefined;

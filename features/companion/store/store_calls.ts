@@ -2,7 +2,7 @@
  * Wraps a client's calls to its _companion_, the store alongside the broker. It gives each call a
  * timeout, converts failures to `ConnectionError`, and tracks whether the store is down.
  *
- * A call fails within six seconds. A freeze of this process counts as at most one of those seconds,
+ * An ordinary call fails within six seconds. A freeze of this process counts as at most one of those seconds,
  * but counts in full towards a publish's `timeoutMs`.
  *
  * @module
@@ -97,12 +97,14 @@ export class StoreCalls {
   /**
    * Runs `work` against the store. The first failure of an outage emits a warning.
    *
+   * @param timeoutMs The timeout of a call that writes far more than a batch.
    * @throws {ConnectionError} with the original error as its `cause`.
    */
   async call<T>(
     kind: CallKind,
     work: (store: CompanionStore, signal: AbortSignal) => Promise<T>,
     signal?: AbortSignal,
+    timeoutMs: number = CALL_TIMEOUT_MS,
   ): Promise<T> {
     const { closing } = this.#host;
     const clock = withoutStalls(this.#host.clock);
@@ -113,13 +115,13 @@ export class StoreCalls {
       // The inner timeout aborts the store's signal. If the store has still not answered after the
       // grace period, the outer timeout gives up, and it is unknown whether a write has happened.
       const answer = await withTimeout(
-        CALL_TIMEOUT_MS + ABORT_GRACE_MS,
+        timeoutMs + ABORT_GRACE_MS,
         clock,
         signal,
-        (outerSignal) => withTimeout(CALL_TIMEOUT_MS, clock, outerSignal, runWork),
+        (outerSignal) => withTimeout(timeoutMs, clock, outerSignal, runWork),
         () =>
           new PublishUncertainError(
-            signal?.aborted ? "the call was aborted" : `no response within ${CALL_TIMEOUT_MS} ms`,
+            signal?.aborted ? "the call was aborted" : `no response within ${timeoutMs} ms`,
           ),
       );
       this.#recordSuccess(kind);

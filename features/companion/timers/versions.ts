@@ -21,6 +21,7 @@
  * @module
  */
 
+import { PARTS_MEMBER } from "../../../core/contract.ts";
 import { projectionOf } from "../../../core/projection.ts";
 import { decodeUtf8Lossy, encodeUtf8 } from "../../../core/text.ts";
 import { orUndefined } from "../../../core/thrown.ts";
@@ -78,7 +79,8 @@ export function versionOf(body: Uint8Array): string {
 export function identityOf(body: Uint8Array): { id: string; version: string } | undefined {
   const meta = versionedMetaOf(body);
   const version = cancelableVersionIn(meta);
-  if (version === undefined) return undefined;
+  // Once a job has created its parts, a newer version must not replace it, or it would never end.
+  if (version === undefined || PARTS_MEMBER in meta!) return undefined;
   // Any producer can set a version, even with an id that is too long for a store, so validate it.
   return orUndefined(() => {
     messageId("meta.id", meta!.id);

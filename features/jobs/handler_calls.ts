@@ -1,0 +1,218 @@
+/**
+ * Calls a job's handler, inside the plugins. Before that, it lets the job create its _parts_ (the
+ * jobs that it waits for), or checks that they are done. Afterwards it captures the result.
+ *
+ * `ctx["~run"]` is the worker's own state for an attempt. An error that is stored as its `rerun`
+ * ends the attempt, even if a middleware catches it.
+ *
+ * @module
+ */
+
+import { DeferError } from "../../core/errors.ts";
+import { codeOf } from "../../core/thrown.ts";
+import { BoundedMap } from "../../internal/util/bounded_map.ts";
+import type { MessageContext } from "../../runtime/api/context.ts";
+import { eraseReplacedParts } from "./erasing.ts";
+import { type Groups, statusesOf } from "./groups.ts";
+import type { JobRun } from "./job_run.ts";
+import { assertPartsAreDone, partsGoneError } from "./part_check.ts";
+import {
+  type HandlerOutput,
+  hasOutput,
+  isFinal,
+  type JobRecord,
+  toStorable,
+  toStoredMessage,
+} from "./record_format.ts";
+import type { Records } from "./record_store.ts";
+import { roleOf } from "./split_messages.ts";
+import type { Splitter } from "./splitting.ts";
+import { awaitStore, throwStoreOutage } from "./store_waits.ts";
+import type { JobContext, JobHandleOptions, JobHandler, JobStatus } from "./types.ts";
+
+/** How long a new message waits at a time, while an unfinished split job has its id. */
+const SUCCESSOR_WAIT_MS = 30_000;
+
+/** A job's handler, with the options that decide when it runs. */
+export interface JobRoute extends Pick<JobHandleOptions<unknown>, "after" | "allowFailedParts"> {
+  readonly handler: JobHandler<unknown>;
+}
+
+export class HandlerCalls {
+  readonly #records: Records;
+  readonly #groups: Groups;
+  readonly #splitter: Splitter;
+  /** The URNs that have already caused a warning about a result that cannot be stored. */
+  readonly #warnedUrns: Map<string, true> = new BoundedMap(1_000);
+
+  constructor(records: Records, groups: Groups, splitter: Splitter) {
+    this.#records = records;
+    this.#groups = groups;
+    this.#splitter = splitter;
+  }
+
+  /** @param run Undefined for a message without a usable id, which has no record. */
+  async call(
+    { handler, after, allowFailedParts }: JobRoute,
+    data: unknown,
+    ctx: MessageContext,
+    run: JobRun | undefined,
+  ): Promise<void> {
+    // A middleware may have caught the end of this run, and called `next` again.
+    ctx["~run"].throwIfRerunRequested();
+    // This is inside the plugins, or a message that `idempotent` skips would wipe the old result.
+    if (run && startsOver(run, run.storedJob.record, after !== undefined)) {
+      await awaitStore(ctx, this.#restart(run, after !== undefined));
+      assertMayContinue(ctx, run);
+    }
+    let checkedParts: JobStatus[] | undefined;
+    if (run?.isParent && !allowFailedParts) checkedParts = await this.#checkParts(ctx, run);
+    const jobContext = this.#toJobContext(ctx, run, checkedParts);
+    if (run) run.hasStarted = true;
+    if (after && !run?.isParent) {
+      await this.#splitter.split(ctx, run, () => after(data, jobContext));
+      assertMayContinue(ctx, run!);
+    }
+    const output = this.#toOutput(await handler(data, jobContext), ctx);
+    if (run) run.handlerOutput = output;
+    if (run?.hasLateProgress && !run.isCancelled) warnOfLateProgress(ctx);
+    if (ctx["~run"].reason) throw ctx["~run"].reason;
+    // If `withTransaction` has committed the mark, store the result now: middleware may still fail.
+    if (run && ctx["~run"].hasMark && ctx.hasUserMiddleware) await tryStoreResult(ctx, run);
+  }
+
+  /** Replaces the record of a parent that has ended, so that a new message gets its own parts. */
+  async #restart(run: JobRun, createsParts: boolean): Promise<void> {
+    const replaced = await run.restartIf((record) => startsOver(run, record, createsParts));
+    await eraseReplacedParts(this.#records, replaced);
+  }
+
+  /** Returns the statuses of a parent's parts if all are done, which saves the handler a read. */
+  async #checkParts(ctx: MessageContext, run: JobRun): Promise<JobStatus[] | undefined> {
+    const { parentRecord } = run;
+    if (parentRecord === undefined) throw partsGoneError(ctx.messageId);
+    const parts = await awaitStore(ctx, this.#groups.readParts(parentRecord.group));
+    if (ctx["~run"].reason) throw ctx["~run"].reason;
+    assertPartsAreDone(ctx, parentRecord.group!, parts, this.#records.now());
+    const areAllDone = parts.every(({ record }) => record?.state === "done");
+    return areAllDone ? statusesOf(parts, parentRecord) : undefined;
+  }
+
+  /**
+   * Returns what to store for a handler's return value. A one-expression handler may return a value
+   * that cannot be stored, such as a `Response`. Its work has still succeeded, so the job is done,
+   * and its record gets the reason instead. An oversized result throws.
+   */
+  #toOutput(value: unknown, ctx: MessageContext): HandlerOutput {
+    // A handler that was skipped because of its mark returns nothing. Keep the stored result then.
+    if (value === undefined) return {};
+    try {
+      return { result: toStorable(value, "result", ctx), resultError: undefined };
+    } catch (error) {
+      if (codeOf(error) === "non_retriable") throw error;
+      const resultError = describeRefusal(error, ctx);
+      if (!this.#warnedUrns.has(ctx.urn)) {
+        this.#warnedUrns.set(ctx.urn, true);
+        const message = `${resultError}; '${ctx.urn}' jobs that return such a value are done, ` +
+          "but jobs.result() rejects";
+        ctx.emit({ level: "warn", type: "warning", code: "resultIgnored", message });
+      }
+      return { result: undefined, resultError };
+    }
+  }
+
+  /**
+   * Extends `ctx` in place, because `withTransaction` needs it to remain a `MessageContext`.
+   *
+   * @param checkedParts The answer to the first call of `parts`, if it is already known.
+   */
+  #toJobContext(
+    ctx: MessageContext,
+    run: JobRun | undefined,
+    checkedParts: JobStatus[] | undefined,
+  ): JobContext {
+    let hasWarned = false;
+    let pendingYield: Promise<void> | undefined;
+    return Object.assign(ctx, {
+      lastProgress: structuredClone(run?.lastProgress),
+      // Never throws: that would fail a healthy job, or crash the process if called in a callback.
+      progress(value: unknown): Promise<void> {
+        try {
+          run?.progress(toStorable(value, "progress", ctx));
+        } catch (error) {
+          const message = `${describeRefusal(error, ctx)} (job '${ctx.messageId}')`;
+          if (!hasWarned) {
+            ctx.emit({ level: "warn", type: "warning", code: "progressIgnored", message });
+          }
+          hasWarned = true;
+        }
+        // Yields to the event loop if handlers have blocked it. Concurrent calls share the yield.
+        pendingYield ??= ctx.turn()?.then(() => {
+          pendingYield = undefined;
+        });
+        return pendingYield ?? Promise.resolve();
+      },
+      parts: async (): Promise<never[]> => {
+        const known = checkedParts;
+        checkedParts = undefined;
+        return (known ?? await this.#readParts(ctx, run)) as never[];
+      },
+    });
+  }
+
+  async #readParts(ctx: MessageContext, run: JobRun | undefined): Promise<JobStatus[]> {
+    if (!run?.isParent) return [];
+    // An empty list would look like a job whose parts have all succeeded.
+    if (run.parentRecord === undefined) throw partsGoneError(ctx.messageId);
+    return await this.#groups.readPartStatuses(run.parentRecord).catch(throwStoreOutage);
+  }
+}
+
+/** Returns true if a message is a new job, and the record is that of a parent that has ended. */
+function startsOver(run: JobRun, record: JobRecord | undefined, createsParts: boolean): boolean {
+  if (record?.group === undefined || !isFinal(record.state)) return false;
+  if (record.group.splitFrom !== undefined) return roleOf(run, record) === "successor";
+  // A failed parent from release 0.18.0 or earlier is redriven without a seed, and keeps its parts.
+  return createsParts && record.state === "done" && run.seed === undefined;
+}
+
+/** Returns the error that postpones a new message until the split job with its id has ended. */
+export function idInUseError({ messageId }: MessageContext): DeferError {
+  const reason = "an earlier job with that id is still waiting for its parts";
+  return new DeferError(SUCCESSOR_WAIT_MS, `Cannot start job '${messageId}' yet: ${reason}`);
+}
+
+/** Ends the run if the job has been split, by this delivery or by another. */
+function assertMayContinue(ctx: MessageContext, run: JobRun): void {
+  const workerRun = ctx["~run"];
+  if (run.role === "duplicate") {
+    throw workerRun.rerun = new DeferError(0, `job '${ctx.messageId}' is waiting for its parts`);
+  }
+  if (workerRun.reason) throw workerRun.reason;
+  if (run.role === "successor") throw workerRun.rerun = idInUseError(ctx);
+}
+
+/**
+ * Stores a result while the job is still `running`, because no attempt would produce it again after
+ * a mark. It tries only once, so that an outage does not block user middleware. Returns false if
+ * the write fails.
+ */
+export async function tryStoreResult(ctx: MessageContext, run: JobRun): Promise<boolean> {
+  if (!hasOutput(run.handlerOutput)) return true;
+  const writing = ctx.untimed(run.write({ ...run.handlerOutput, state: "running" }));
+  return await writing.then(() => true, () => false);
+}
+
+/** Says why a value was not stored. The error may quote a key or a getter's error, so redact it. */
+function describeRefusal(error: unknown, ctx: MessageContext): string {
+  return toStoredMessage(ctx.redactError(error));
+}
+
+/** Warns of progress after an abort. It is stored anyway: it may be a checkpoint in `finally`. */
+function warnOfLateProgress(ctx: MessageContext): void {
+  const message = `Job '${ctx.messageId}' reported progress after ctx.signal aborted, and then ` +
+    "returned. That progress may include work that was not done, so an attempt that resumes from " +
+    "ctx.lastProgress may skip work. To prevent this, call ctx.signal.throwIfAborted() before " +
+    "ctx.progress()";
+  ctx.emit({ level: "warn", type: "warning", code: "abortIgnored", message });
+}

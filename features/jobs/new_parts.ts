@@ -1,0 +1,128 @@
+/**
+ * Validates and encodes the _parts_ of a job, the jobs that it waits for, and builds what each one
+ * stores: its record, and a _timer_, a stored message that workers send to the broker when it is
+ * due. Publishers and workers create parts in the same way.
+ *
+ * @module
+ */
+
+import { BabelQueueError } from "../../core/errors.ts";
+import type { ClientInternals } from "../../runtime/api/internals.ts";
+import { queueOf } from "../../runtime/api/message.ts";
+import type { PublishOptions } from "../../runtime/api/publish_options.ts";
+import { rethrowWithIndex } from "../../runtime/publish/publish_errors.ts";
+import {
+  buildTimer,
+  buildWaitingRecord,
+  computeDueTime,
+  type Message,
+  type PreparedMessage,
+} from "./new_job.ts";
+import type { Records, Write } from "./record_store.ts";
+import type { JobPart } from "./types.ts";
+
+/** Parts are encoded this many at a time, so that an oversized list is refused early. */
+const PREPARE_BATCH_SIZE = 100;
+
+/** What parts take from their parent. */
+export interface PartOrigin extends Pick<PublishOptions, "signal" | "timeoutMs" | "traceId"> {
+  /** The parent's queue, if it was chosen. Parts do not inherit it. */
+  readonly queue: string | undefined;
+}
+
+export class PartBuilder {
+  readonly #client: ClientInternals;
+  readonly #records: Records;
+  #hasWarnedOfDefaultQueue = false;
+
+  constructor(client: ClientInternals, records: Records) {
+    this.#client = client;
+    this.#records = records;
+  }
+
+  /** Runs the steps of a publish, but captures the encoded message instead of sending it. */
+  async prepare(
+    message: Message,
+    data: unknown,
+    options: PublishOptions,
+  ): Promise<PreparedMessage> {
+    let prepared: PreparedMessage | undefined;
+    const capture = (encoded: PreparedMessage): Promise<void> => {
+      prepared = encoded;
+      return Promise.resolve();
+    };
+    await this.#client.publishInto(capture, message, data, options);
+    if (prepared !== undefined) return prepared;
+    throw new BabelQueueError(
+      "publish_failed",
+      "Cannot publish a job: a plugin skipped the publish",
+    );
+  }
+
+  /**
+   * Prepares all parts before any write, so that nothing is stored if a part is invalid.
+   *
+   * @param onPrepared Sees each part in order, and may throw to stop the work.
+   */
+  async prepareParts(
+    parts: readonly JobPart[],
+    ids: readonly string[],
+    { queue: parentQueue, ...inherited }: PartOrigin,
+    onPrepared?: (part: PreparedMessage) => void,
+  ): Promise<PreparedMessage[]> {
+    const prepareOne = (index: number): Promise<PreparedMessage> => {
+      const { message, data, ...own } = parts[index]!;
+      const traceId = own.traceId ?? inherited.traceId;
+      const options = { ...inherited, ...own, traceId, messageId: ids[index] } as PublishOptions;
+      return this.prepare(message as Message, data, options).catch(
+        rethrowWithIndex(index, "after"),
+      );
+    };
+    const prepared: PreparedMessage[] = [];
+    while (prepared.length < parts.length) {
+      const length = Math.min(PREPARE_BATCH_SIZE, parts.length - prepared.length);
+      const batch = Array.from({ length }, (_, offset) => prepareOne(prepared.length + offset));
+      for (const result of await Promise.allSettled(batch)) {
+        if (result.status === "rejected") throw result.reason;
+        onPrepared?.(result.value);
+        prepared.push(result.value);
+      }
+    }
+    this.#warnOfDefaultQueue(parts, prepared, parentQueue);
+    return prepared;
+  }
+
+  /** Builds a part's record and timer. The parent reads the result, so the record lasts as long. */
+  buildWrite(part: PreparedMessage, parentId: string, parentExpiresAtMs: number): Required<Write> {
+    const records = this.#records;
+    const timer = buildTimer(records, part, computeDueTime(records, part));
+    const record = buildWaitingRecord(records, part, timer.dueAtMs, {
+      timerId: timer.id,
+      parentId,
+    });
+    const expiresAtMs = Math.max(record.expiresAtMs, parentExpiresAtMs);
+    return { record: { ...record, expiresAtMs }, timers: [timer] };
+  }
+
+  /** Warns once if a parent names a queue and a part does not. The default may have no worker. */
+  #warnOfDefaultQueue(
+    parts: readonly JobPart[],
+    preparedParts: readonly PreparedMessage[],
+    parentQueue: string | undefined,
+  ): void {
+    const { queue: defaultQueue } = this.#client;
+    if (
+      this.#hasWarnedOfDefaultQueue || parentQueue === undefined || parentQueue === defaultQueue
+    ) return;
+    this.#hasWarnedOfDefaultQueue = parts.some((part, index) =>
+      (part.queue ?? queueOf(part.message)) === undefined &&
+      preparedParts[index]!.queue === defaultQueue
+    );
+    if (!this.#hasWarnedOfDefaultQueue) return;
+    const message =
+      `a job is being published to '${parentQueue}', but its parts go to the default queue ` +
+      `'${defaultQueue}', because parts do not inherit the job's queue. To choose their queue, ` +
+      "set 'queue' on each part";
+    this.#client.emit({ level: "warn", type: "warning", code: "partsOnDefaultQueue", message });
+  }
+}

@@ -1,0 +1,77 @@
+/**
+ * Decides whether a _parent_ job may run: only if all its _parts_, the jobs that it waits for, are
+ * done. The check comes just before the handler, because an operator may retry a part at any time.
+ *
+ * Its errors name a part, but never quote the part's error. That text may be about a customer, and
+ * erasing the part would not remove the copy.
+ *
+ * @module
+ */
+
+import { NonRetriableError } from "../../core/errors.ts";
+import type { MessageContext } from "../../runtime/api/context.ts";
+import { DUE_MEMBER } from "../companion/timers/timer.ts";
+import { DEFAULT_DEADLINE_MS, endedFlagsOf, type Part } from "./groups.ts";
+import { type Group, isFinal } from "./record_format.ts";
+import { partsRunningError } from "./redrive_wait.ts";
+import { seedIn } from "./split_messages.ts";
+
+/** A parent counts as sent early only by more than this, because the workers' clocks may differ. */
+const EARLY_MARGIN_MS = 600_000;
+
+/**
+ * @throws {NonRetriableError} if a part has failed, was cancelled, has expired or is overdue.
+ * @throws {ClaimedError} if a part is running again. The worker tries the parent again later.
+ */
+export function assertPartsAreDone(
+  ctx: MessageContext,
+  group: Group,
+  parts: readonly Part[],
+  nowMs: number,
+): void {
+  const hasEnded = endedFlagsOf(group);
+  if (parts.some(({ record }, index) => hasEnded(index) && record && !isFinal(record.state))) {
+    throw ctx["~run"].rerun = partsRunningError(ctx.messageId);
+  }
+  const mayBeUnfinished = hasChosenDeadline(ctx, group) || wasSentEarly(ctx, nowMs);
+  const obstacles = parts.filter(({ record }, index) =>
+    isFinal(record?.state) ? record!.state !== "done" : hasEnded(index) || !mayBeUnfinished
+  );
+  if (obstacles.length === 0) return;
+  const { id, record } = obstacles[0]!;
+  const reason = `its part '${id}' ${describeObstacle(record?.state)}`;
+  const others = obstacles.length > 1 ? `, and ${obstacles.length - 1} more are not done` : "";
+  const cure = obstacles.every(({ record }) => record && record.state !== "cancelled")
+    ? "Retry the job, which also retries its failed parts"
+    : "Publish the job again";
+  throw new NonRetriableError(
+    `Cannot run job '${ctx.messageId}': ${reason}${others}. ${cure}, or give its handler the ` +
+      "option 'allowFailedParts'",
+  );
+}
+
+/** Returns the error for a parent's message whose job no longer has a list of parts. */
+export function partsGoneError(id: string): NonRetriableError {
+  return new NonRetriableError(
+    `Cannot run job '${id}': the records of its parts have expired, or another job has taken its ` +
+      "id. Publish the job again",
+  );
+}
+
+function describeObstacle(state: string | undefined): string {
+  if (state === undefined) return "has no record any more";
+  if (state === "failed") return "has failed";
+  return state === "cancelled" ? "was cancelled" : "had not ended by the deadline";
+}
+
+/** A message without a seed comes from a release that also stored the default deadline. */
+function hasChosenDeadline(ctx: MessageContext, { deadlineMs }: Group): boolean {
+  return deadlineMs !== undefined &&
+    (deadlineMs !== DEFAULT_DEADLINE_MS || seedIn(ctx["~extendedMeta"]) !== undefined);
+}
+
+/** Only an operator sends a parent's timer before the due time that its message carries. */
+function wasSentEarly(ctx: MessageContext, nowMs: number): boolean {
+  const dueAtMs = ctx["~extendedMeta"]?.[DUE_MEMBER];
+  return typeof dueAtMs === "number" && dueAtMs > nowMs + EARLY_MARGIN_MS;
+}

@@ -1,0 +1,207 @@
+/**
+ * _Splits_ a job: runs its handler's option `after`, and stores the _parts_ that this returns. The
+ * job then waits for them like a parent that was published with its parts; see `groups.ts`.
+ *
+ * One compare-and-swap on the job's record stores the record, a copy of the message and every part.
+ * Until it succeeds nothing is stored, so `after` may run again. Afterwards the original message is
+ * only a duplicate (`split_messages.ts`), so however often it arrives, one list of parts runs.
+ *
+ * `created_parts_model_test.ts` checks this protocol under random kills, duplicates and outages.
+ *
+ * @module
+ */
+
+import { NonRetriableError } from "../../core/errors.ts";
+import { projectionOf } from "../../core/projection.ts";
+import { codeOf, messageOf } from "../../core/thrown.ts";
+import { tickIn } from "../../internal/util/tick_meta.ts";
+import type { MessageContext } from "../../runtime/api/context.ts";
+import { isFullError } from "../../transports/kit/rules.ts";
+import type { StoredTimer } from "../companion/store/store.ts";
+import { initialDeadline, newGroup, partIdsOf } from "./groups.ts";
+import type { JobRun } from "./job_run.ts";
+import { computeDueTime, type PreparedMessage } from "./new_job.ts";
+import type { PartBuilder } from "./new_parts.ts";
+import { copyAsParent } from "./parent_copy.ts";
+import { checkParts } from "./publishing.ts";
+import {
+  type Group,
+  type JobRecord,
+  MAX_ID_LENGTH,
+  UNFINISHED_RETENTION_MS,
+  withoutHandlerData,
+} from "./record_format.ts";
+import type { Records, VersionedRecord } from "./record_store.ts";
+import { roleOf } from "./split_messages.ts";
+import { belongsToOtherStart } from "./starts.ts";
+import { throwStoreOutage } from "./store_waits.ts";
+import type { JobPart } from "./types.ts";
+
+const MAX_PARTS_MIB = 16;
+/** A store may refuse a large write for good, so this many failures use one of the job's attempts. */
+const MAX_FAILED_WRITES = 3;
+
+/** Everything that a split stores, apart from the fields that the record keeps. */
+interface Split {
+  readonly fields: Pick<JobRecord, "timerId" | "expiresAtMs"> & { readonly group: Group };
+  readonly entries: readonly StoredTimer[];
+}
+
+export class Splitter {
+  readonly #records: Records;
+  readonly #parts: PartBuilder;
+
+  constructor(records: Records, parts: PartBuilder) {
+    this.#records = records;
+    this.#parts = parts;
+  }
+
+  /**
+   * Calls `listParts`, and stores the parts unless another delivery has changed the job meanwhile.
+   * The run's `role` then shows what has become of the job.
+   *
+   * @param run Undefined for a message without a usable id.
+   * @throws {NonRetriableError} if this message cannot be split.
+   */
+  async split(
+    ctx: MessageContext,
+    run: JobRun | undefined,
+    listParts: () => unknown,
+  ): Promise<void> {
+    const refusal = this.#findObstacle(ctx, run);
+    if (refusal !== undefined) throw refusalError(ctx, refusal);
+    const parts = await listValidParts(ctx, listParts);
+    if (parts.length === 0) return;
+    const split = await this.#prepare(ctx, run!, parts);
+    await ctx.untimed(run!.writeInTurn(() => this.#store(ctx, run!, split)));
+  }
+
+  /** Says why a message can never be split, if so. */
+  #findObstacle(ctx: MessageContext, run: JobRun | undefined): string | undefined {
+    if (ctx["~isPushed"]) {
+      return "a webhook or a serverless function received it, and only a worker can wait for parts";
+    }
+    if (this.#records.link.host.transport.forCompanion?.staysInPlace?.(ctx.queue)) {
+      return `a message cannot leave queue '${ctx.queue}' and return later, because that queue ` +
+        "keeps an order or accepts no publishes. Use an ordinary queue";
+    }
+    if (tickIn(ctx["~extendedMeta"])?.overlap !== undefined) {
+      return "its schedule has the option 'overlap', which cannot cover the wait for parts. " +
+        "Remove that option, or let the scheduled handler publish the job";
+    }
+    const written = projectionOf(ctx.delivery.body);
+    if (run === undefined || written?.messageId !== ctx.messageId) {
+      return `its meta.id must have 1 to ${MAX_ID_LENGTH} characters`;
+    }
+    if ((ctx.delivery.route ?? written.urn) !== written.urn) {
+      return "the broker routed it by another URN than the one in its body";
+    }
+    return isTaken(run, run.storedJob.record) ? TAKEN : undefined;
+  }
+
+  async #prepare(ctx: MessageContext, run: JobRun, parts: readonly JobPart[]): Promise<Split> {
+    const records = this.#records;
+    const emptyGroup = newGroup(parts.length);
+    let bytes = 0;
+    const addToSize = ({ body, headers }: PreparedMessage): void => {
+      bytes += body.length + (headers ? JSON.stringify(headers).length : 0);
+      if (bytes <= MAX_PARTS_MIB * 2 ** 20) return;
+      const cure = "Give them references instead of the data";
+      throw refusalError(ctx, `together they exceed ${MAX_PARTS_MIB} MiB. ${cure}`);
+    };
+    const origin = { queue: ctx.queue, traceId: ctx.traceId };
+    const prepared = await this.#parts.prepareParts(
+      parts,
+      partIdsOf(emptyGroup),
+      origin,
+      addToSize,
+    );
+    const nowMs = records.now();
+    const dueTimes = prepared.map((part) => computeDueTime(records, part));
+    const timer = records.link.writer.timerOf(
+      ctx.queue,
+      copyAsParent(ctx, emptyGroup.seed, records.link),
+      initialDeadline(dueTimes, undefined, nowMs),
+      { isNew: true },
+    );
+    // If this job is a part itself, its own parent still needs its record.
+    const expiresAtMs = Math.max(
+      timer.dueAtMs + UNFINISHED_RETENTION_MS,
+      run.storedJob.record?.parentId === undefined ? 0 : run.storedJob.record.expiresAtMs,
+    );
+    const partEntries = prepared.flatMap((part) => {
+      const { record, timers } = this.#parts.buildWrite(part, ctx.messageId, expiresAtMs);
+      return [records.entryOf(part.id, record), ...timers];
+    });
+    const splitFrom = { consumer: run.consumer, createdAtMs: run.createdAtMs ?? null };
+    const group = { ...emptyGroup, notBeforeMs: nowMs, splitFrom };
+    return { fields: { timerId: timer.id, expiresAtMs, group }, entries: [timer, ...partEntries] };
+  }
+
+  /** Writes the split, and returns the job's record as it is afterwards. */
+  async #store(ctx: MessageContext, run: JobRun, split: Split): Promise<VersionedRecord> {
+    const records = this.#records;
+    const id = ctx.messageId;
+    const failures: unknown[] = [];
+    const noteFailure = (error: unknown): undefined =>
+      isFullError(error) ? throwStoreOutage(error) : void failures.push(error);
+    // A write that failed may still have been stored, so only the record shows what happened.
+    for (let job = run.storedJob;; job = await records.read(id).catch(throwStoreOutage)) {
+      const { record } = job;
+      if (isTaken(run, record)) throw refusalError(ctx, TAKEN);
+      if (record?.state === "cancelled" || record?.group !== undefined) return job;
+      if (ctx["~run"].reason) throw ctx["~run"].reason;
+      if (failures.length === MAX_FAILED_WRITES) throw failures.at(-1);
+      if (record?.state === "done" && record.parentId !== undefined) {
+        throw refusalError(ctx, "it is a part that its parent has already counted as done");
+      }
+      const write = { record: this.#toParentRecord(ctx, record, split), timers: split.entries };
+      const written = await records.replaceAlone(id, job, write).catch(noteFailure);
+      if (written !== undefined) return written;
+    }
+  }
+
+  #toParentRecord(ctx: MessageContext, record: JobRecord | undefined, split: Split): JobRecord {
+    return {
+      ...(record && withoutHandlerData(record)),
+      state: "waiting",
+      attempt: 0,
+      queue: ctx.queue,
+      urn: ctx.urn,
+      updatedAtMs: this.#records.now(),
+      ...split.fields,
+    };
+  }
+}
+
+const TAKEN = "another consumer or another publish has the record of that id. Give each consumer " +
+  "a job with an id of its own";
+
+/** Returns true if the record's job is not this message's, now or later. */
+function isTaken(run: JobRun, record: JobRecord | undefined): boolean {
+  const hasPublishedParts = record?.group !== undefined && record.group.splitFrom === undefined;
+  return hasPublishedParts || belongsToOtherStart(record, run) ||
+    roleOf(run, record) === "stranger";
+}
+
+async function listValidParts(ctx: MessageContext, listParts: () => unknown): Promise<JobPart[]> {
+  const workerRun = ctx["~run"];
+  workerRun.isListingParts = true;
+  let parts: unknown;
+  try {
+    parts = await listParts();
+  } finally {
+    workerRun.isListingParts = false;
+  }
+  if (workerRun.reason) throw workerRun.reason;
+  try {
+    return checkParts(parts);
+  } catch (cause) {
+    throw codeOf(cause) === "invalid_option" ? refusalError(ctx, messageOf(cause)) : cause;
+  }
+}
+
+function refusalError({ messageId }: MessageContext, reason: string): NonRetriableError {
+  const shortId = messageId.slice(0, MAX_ID_LENGTH);
+  return new NonRetriableError(`Cannot create the parts of job '${shortId}': ${reason}`);
+}

@@ -9,6 +9,7 @@ import { PARTS_MEMBER } from "../../core/contract.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { projectionOf } from "../../core/projection.ts";
 import { uuid } from "../../core/uuid.ts";
+import { within } from "../../internal/util/trace_context.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
 import { reportThrown } from "../../runtime/publish/publish_errors.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
@@ -58,11 +59,8 @@ export class GroupPublisher {
   ): Promise<string> {
     const { after = [], deadlineMs, restart, ...options } = jobOptions;
     const records = this.#records;
-    const prepared = withMessageVersion(
-      records,
-      await this.#parts.prepare(message, data, options),
-      restart,
-    );
+    const captured = await this.#parts.prepare(message, data, options);
+    const prepared = withMessageVersion(records, captured, restart);
     const { id } = prepared;
     const reportAndThrow = (error: unknown): never => {
       reportThrown(this.#client, prepared.queue, error);
@@ -108,7 +106,11 @@ export class GroupPublisher {
       const traceId = await this.#traceIdOf(prepared, startsNewJob ? undefined : existingJob.record)
         .catch(reportAndThrow);
       const origin = { signal, timeoutMs, queue, traceId } as PartOrigin;
-      const parts = await this.#parts.prepareParts(after, partIdsOf(group), origin);
+      // Outside the parent's span, the `otel` plugin might begin a new trace for each part.
+      const parts = await within(
+        captured.trace,
+        () => this.#parts.prepareParts(after, partIdsOf(group), origin),
+      );
       const parentWrite = startsNewJob
         ? this.#buildParentWrite(prepared, group, parts, deadlineMs, existingJob)
         : undefined;

@@ -7,6 +7,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { activeContext } from "../../internal/util/trace_context.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
 import { queueOf } from "../../runtime/api/message.ts";
 import type { PublishOptions } from "../../runtime/api/publish_options.ts";
@@ -30,6 +31,9 @@ export interface PartOrigin extends Pick<PublishOptions, "signal" | "timeoutMs" 
   readonly queue: string | undefined;
 }
 
+/** A prepared message, and the OpenTelemetry context of its publish. */
+type CapturedMessage = PreparedMessage & { readonly trace: ReturnType<typeof activeContext> };
+
 export class PartBuilder {
   readonly #client: ClientInternals;
   readonly #records: Records;
@@ -45,10 +49,10 @@ export class PartBuilder {
     message: Message,
     data: unknown,
     options: PublishOptions,
-  ): Promise<PreparedMessage> {
-    let prepared: PreparedMessage | undefined;
+  ): Promise<CapturedMessage> {
+    let prepared: CapturedMessage | undefined;
     const capture = (encoded: PreparedMessage): Promise<void> => {
-      prepared = encoded;
+      prepared = { ...encoded, trace: activeContext() };
       return Promise.resolve();
     };
     await this.#client.publishInto(capture, message, data, options);

@@ -133,7 +133,10 @@ function buildRetryWrite(
   // body. If the body does not allow that, send the parent now. The worker that receives the parent
   // then delays it until the parts have ended, or until `group.deadlineAtMs`.
   const sendsNow = !hasUnfinishedParts || !canAppendToMeta(message.body);
-  const timer = records.link.writer.timerOf(queue, message, sendsNow ? nowMs : deadlineAtMs, {});
+  // `isNew` puts the deadline into the body, by which a worker recognizes an early send.
+  const timer = records.link.writer.timerOf(queue, message, sendsNow ? nowMs : deadlineAtMs, {
+    isNew: !sendsNow,
+  });
   // A part's expiry must not shrink, because its parent will read the record. Any other record must
   // expire exactly `UNFINISHED_RETENTION_MS` after it is due, since listings derive the due time from that.
   const minExpiresAtMs = keptFields.parentId === undefined ? 0 : keptFields.expiresAtMs!;

@@ -30,9 +30,12 @@ export function assertPartsAreDone(
   nowMs: number,
 ): void {
   const hasEnded = endedFlagsOf(group);
-  if (parts.some(({ record }, index) => hasEnded(index) && record && !isFinal(record.state))) {
-    throw ctx["~run"].rerun = partsRunningError(ctx.messageId);
-  }
+  // If `group` was read before a part's retry, the part still counts as ended. If it was read
+  // afterwards, it has a new deadline instead.
+  const awaitsRetriedPart = nowMs < (group.deadlineAtMs ?? -Infinity);
+  const isRunningAgain = ({ record }: Part, index: number): boolean =>
+    record !== undefined && !isFinal(record.state) && (awaitsRetriedPart || hasEnded(index));
+  if (parts.some(isRunningAgain)) throw ctx["~run"].rerun = partsRunningError(ctx.messageId);
   const mayBeUnfinished = hasChosenDeadline(ctx, group) || wasSentEarly(ctx, nowMs);
   const obstacles = parts.filter(({ record }, index) =>
     isFinal(record?.state) ? record!.state !== "done" : hasEnded(index) || !mayBeUnfinished

@@ -145,14 +145,14 @@ test("a delayed job fails when its timer is parked because the broker rejects th
     assert.equal(await stateOf(fixture, id), "failed");
   }));
 
-test("a job without a handler fails, so its parent runs and its id can be published again", () =>
+test("a job without a handler fails, so its parent fails and its id can be published again", () =>
   withJobs({}, async (fixture) => {
     const { jobs, clock } = fixture;
-    jobs.handle(MAIL, async (_, ctx) => (await ctx.parts()).map(({ state }) => state));
+    jobs.handle(MAIL, () => {});
     const parent = await jobs.publish(MAIL, {}, { after: [{ message: JOB, data: {} }] });
     await jobs.publish(JOB, {}, { messageId: "export-7" });
     await fixture.run(60_000);
-    assert.deepEqual((await jobs.status(parent))?.result, ["failed"]);
+    assert.match((await jobs.status(parent))!.error!.message, /its part '.+' has failed/);
 
     // "export-7" has failed too, so publishing it again restarts it.
     jobs.handle(JOB, () => {});

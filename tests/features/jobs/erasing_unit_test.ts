@@ -34,7 +34,7 @@ function testErasing(
         await ctx.progress(SECRET);
         if (fails) throw new Error(`no ${SECRET}`, { cause: new Error(`unknown: ${SECRET}`) });
         return SECRET;
-      });
+      }, { allowFailedParts: true });
       return work(fixture, handledIds);
     }));
 }

@@ -11,7 +11,7 @@
  */
 
 import { NonRetriableError } from "@bq/core";
-import type { JobPart, Jobs } from "@bq/core/jobs";
+import type { JobHandleOptions, JobPart, Jobs } from "@bq/core/jobs";
 import { drain } from "@bq/core/testing";
 import assert from "node:assert/strict";
 import { advanceUntilSettled } from "../../fixtures/client.ts";
@@ -32,6 +32,7 @@ function createParts(length: number): JobPart[] {
 function registerHandlers(
   jobs: Jobs,
   resize: (n: number) => unknown = (n) => n,
+  parentOptions: JobHandleOptions = {},
 ): { parent: number; parts: number } {
   const runs = { parent: 0, parts: 0 };
   jobs.handle(RESIZE, ({ n }) => {
@@ -41,7 +42,7 @@ function registerHandlers(
   jobs.handle(ZIP, async (_, ctx) => {
     runs.parent++;
     return (await ctx.parts()).map(({ state, result }) => result ?? state);
-  });
+  }, parentOptions);
   return runs;
 }
 
@@ -55,11 +56,12 @@ function failSwaps(shouldFail: (swapNumber: number) => boolean): Fixture["fault"
   };
 }
 
-test("a parent runs once after all its parts have finished, even if a part failed", () =>
+test("with allowFailedParts, a parent runs once after all its parts have finished, even if a part failed", () =>
   withJobs({}, async ({ jobs, bq }) => {
     const runs = registerHandlers(
       jobs,
       (n) => n === 1 ? Promise.reject(new NonRetriableError("no")) : n,
+      { allowFailedParts: true },
     );
     const id = await jobs.publish(ZIP, {}, { after: createParts(3) });
     await assert.rejects(drain(bq), /no/);

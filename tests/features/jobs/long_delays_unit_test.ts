@@ -72,7 +72,7 @@ for (
 ) {
   test(`with delayed parts, ${title}`, () =>
     withJobs({}, async ({ bq, jobs, clock }) => {
-      jobs.handle(JOB, () => {});
+      jobs.handle(JOB, () => {}, { allowFailedParts: true });
       const after = [10, 12].map((days) => ({
         message: JOB,
         data: {},

@@ -107,9 +107,9 @@ for (
     { what: "was redriven", redrivesPart: true },
   ]
 ) {
-  test(`a parent runs if its timer is sent early, after a part ${what}`, () =>
+  test(`with allowFailedParts, a parent runs if its timer is sent early, after a part ${what}`, () =>
     withJobs({}, async ({ bq, jobs, clock, run }) => {
-      jobs.handle(PART, fail).handle(JOB, () => "report");
+      jobs.handle(PART, fail).handle(JOB, () => "report", { allowFailedParts: true });
       // No worker reads the second part's queue, so the parent keeps waiting.
       const after = ["default", "unread"].map((queue) => ({ message: PART, data: {}, queue }));
       const id = await jobs.publish(JOB, {}, { after });
@@ -179,7 +179,7 @@ test("drain() runs a redriven parent of a failed part, without the clock advanci
     jobs.handle(PART, fail).handle(JOB, () => {
       runs++;
       return runs === 1 ? fail() : "zip";
-    });
+    }, { allowFailedParts: true });
     const id = await jobs.publish(JOB, {}, { after: [{ message: PART, data: {} }] });
 
     // At first both jobs fail. After the redrive, only the part fails.

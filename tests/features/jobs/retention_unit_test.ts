@@ -87,7 +87,8 @@ test("a failed part of a done parent can be retried for keepFailedMs", () =>
     const jobs = new Jobs(bq, { keepFailedMs: 7 * DAY });
     const runs: unknown[] = [];
     let isBroken = true;
-    jobs.handle(PARENT, () => void runs.push("parent")).handle(JOB, ({ n }) => {
+    jobs.handle(PARENT, () => void runs.push("parent"), { allowFailedParts: true });
+    jobs.handle(JOB, ({ n }) => {
       if (isBroken && n === 0) throw new NonRetriableError("no tax rate");
       runs.push(n);
     });
@@ -177,7 +178,8 @@ test("a retried parent does not wait for a part that has ended without its bit",
 test("a retry skips the failed part of a done parent that has since been restarted", () =>
   withJobs({ maxAttempts: 1 }, async (fixture) => {
     const { bq, jobs } = fixture;
-    jobs.handle(PARENT, () => {}).handle(JOB, () => Promise.reject(new Error("no tax rate")));
+    jobs.handle(PARENT, () => {}, { allowFailedParts: true });
+    jobs.handle(JOB, () => Promise.reject(new Error("no tax rate")));
     await jobs.publish(PARENT, {}, { messageId: "run", after: [{ message: JOB, data: {} }] });
     await work(fixture);
     await jobs.publish(PARENT, {}, { messageId: "run", after: [], restart: "finished" });

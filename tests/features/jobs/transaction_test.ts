@@ -15,6 +15,8 @@ import { clientsOfFile, tableName } from "../../fixtures/databases.ts";
 import { test } from "../../fixtures/harness.ts";
 import { JOB } from "./fixture.ts";
 
+const PART = "urn:babel:users:row";
+
 for (const { name, ignore, open } of await clientsOfFile()) {
   for (const hasPlugin of [false, true]) {
     const setup = `${name}${hasPlugin ? " with the idempotent plugin" : ""}`;
@@ -48,4 +50,37 @@ for (const { name, ignore, open } of await clientsOfFile()) {
       }
     }, { ignore });
   }
+
+  test(
+    `${name}: withTransaction() is refused in after(), and commits in the parent's handler`,
+    async () => {
+      const { executor, close } = await open();
+      const table = tableName();
+      const bq = new BabelQueue(memory(), { companion: true, deadLetter: true, onEvent() {} });
+      try {
+        const store = sqlStore(executor, { table });
+        await store.migrate();
+        const transactions: string[] = [];
+        const save = withTransaction(store, (_, ctx) => void transactions.push(ctx.messageId));
+        const jobs = new Jobs(bq).handle(PART, () => {}).handle(JOB, save, {
+          async after(data, ctx) {
+            if (ctx.messageId === "refused") await save(data, ctx);
+            return [{ message: PART, data }];
+          },
+        });
+        for (const messageId of ["refused", "saved"]) await jobs.publish(JOB, {}, { messageId });
+        void bq.run();
+        await assert.rejects(jobs.result("refused"), { code: "job_failed", message: /after/ });
+        await jobs.result("saved");
+        assert.deepEqual(transactions, ["saved"]);
+        assert.equal(await store.seen("refused"), false);
+        assert.equal(await store.seen("saved"), true);
+        await executor.execute(`DROP TABLE ${table}`);
+      } finally {
+        await bq.close();
+        await close();
+      }
+    },
+    { ignore },
+  );
 }

@@ -7,7 +7,7 @@
  */
 
 import { defineMessage } from "@bq/core";
-import type { Job, JobId, JobStatus } from "@bq/core/jobs";
+import type { Job, JobHandleOptions, JobId, JobStatus } from "@bq/core/jobs";
 import assert from "node:assert/strict";
 import { z } from "zod";
 import { test } from "../../fixtures/harness.ts";
@@ -56,4 +56,32 @@ test("an untyped job works with an id of type any and type arguments", () =>
     assert.equal(await result(), 3);
     assert.deepEqual(await Array.fromAsync(watch()), [await status()]);
     assert.equal((await jobs.result<number>(id)).toFixed(), "3");
+  }));
+
+test("after() gets the schema's output and the job's progress type", () =>
+  withJobs({}, async ({ jobs, run, client }) => {
+    const row = { message: "urn:babel:users:row", data: {} };
+    const options: JobHandleOptions<{ rows: number }, number> = { allowFailedParts: true };
+    jobs.handle(row.message, () => {});
+    jobs.handle(Count, async (_, ctx) => ({ kind: "csv", rows: (await ctx.parts()).length }), {
+      ...options,
+      async after({ rows }, ctx) {
+        await ctx.progress((ctx.lastProgress ?? 0) + rows);
+        return Array(rows satisfies number).fill(row);
+      },
+    });
+    client().jobs.handle(Count, ({ rows }) => ({ kind: "csv", rows }), {
+      after(_, ctx) {
+        // @ts-expect-error The progress is a number.
+        ctx.progress("half");
+        return [];
+      },
+    });
+    // @ts-expect-error The schema has no such field.
+    client().jobs.handle(Message, () => {}, { after: ({ columns }) => Array(columns).fill(row) });
+    // @ts-expect-error `after` must return a list.
+    client().jobs.handle(Message, () => {}, { after() {} });
+    const id = await jobs.publish(Count, { rows: "3" });
+    await run(5_000);
+    assert.equal((await jobs.result(id)).rows, 3);
   }));

@@ -74,7 +74,7 @@ class Features {
       await ctx.progress(READABLE.progress);
       if (data.scenario === "good-part") return READABLE.result;
       throw new Error(errorAbout(data).message, { cause: errorAbout(data) });
-    });
+    }, { allowFailedParts: true });
   }
 
   async fairQueue(): Promise<void> {

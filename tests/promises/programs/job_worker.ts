@@ -47,7 +47,7 @@ jobs.handle<Step>(STEP, async ({ n, hangs }, ctx) => {
 jobs.handle<{ round: number }>(PARENT, async ({ round }, ctx) => {
   const startedAtMs = Date.now();
   write({ is: "parent", round, startedAtMs, parts: await ctx.parts() });
-});
+}, { allowFailedParts: true });
 
 const { stop } = shutdownSignal();
 write({ is: "event", type: "loaded", text: "" });

@@ -43,7 +43,9 @@ export function addHandlers(world: World, client: Client): void {
     bq.handle(urnOf(kind), (_, ctx) => userCode.handle(ctx), options);
   }
   for (const kind of ["job", "parent"] as const) {
-    jobs?.handle(urnOf(kind), (_, ctx) => userCode.job(ctx), options);
+    // The rules expect every parent's handler to run, whatever has become of its parts.
+    const jobOptions = { ...options, allowFailedParts: kind === "parent" };
+    jobs?.handle(urnOf(kind), (_, ctx) => userCode.job(ctx), jobOptions);
   }
   if (batchSize === 1) return;
   bq.handleBatch(

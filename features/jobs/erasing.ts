@@ -39,22 +39,29 @@ export async function eraseJob(records: Records, groups: Groups, id: string): Pr
 
 /**
  * Removes the handlers' data from the finished parts of a failed or cancelled job whose id has just
- * been restarted. The new record does not name them, so a later `erase` would miss them. No state
- * changes, because a restart must not stop a part that still waits, or a failed part's redrive.
+ * been restarted. The new record does not name them, so a later `erase` would miss them. A restart
+ * must not stop a part that still waits, or a failed part's redrive.
+ *
+ * A part that has parts must never join erased results. If it is unfinished, its parts keep their
+ * data. Otherwise its done parts become cancelled, because it may be redriven or delivered again.
  */
 export async function eraseReplacedParts(
   records: Records,
   replaced: JobRecord | undefined,
 ): Promise<void> {
   if (replaced?.group === undefined || replaced.state === "done") return;
-  const eraseIfFinal: Edit = (record) =>
-    record && isFinal(record.state) ? { record: withoutHandlerData(record) } : undefined;
   const batchKey = {};
-  for (let ids = partIdsIn(replaced); ids.length > 0;) {
+  for (let ids = partIdsIn(replaced), isNested = false; ids.length > 0; isNested = true) {
+    const eraseIfFinal: Edit = (record) => {
+      if (record === undefined || !isFinal(record.state)) return undefined;
+      const cancel = { state: "cancelled", isDropped: true } as const;
+      const mayBeJoined = isNested && record.state === "done";
+      return { record: { ...withoutHandlerData(record), ...(mayBeJoined && cancel) } };
+    };
     const parts = await Promise.all(
       ids.map((id) => records.change(id, eraseIfFinal, undefined, batchKey)),
     );
-    ids = parts.flatMap(({ record }) => partIdsIn(record));
+    ids = parts.flatMap(({ record }) => isFinal(record?.state) ? partIdsIn(record) : []);
   }
 }
 

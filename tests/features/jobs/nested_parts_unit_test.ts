@@ -86,6 +86,40 @@ testWithBook("erasing a book removes the results of its pages", async (fixture) 
   assert.deepEqual(results, Array(4).fill(undefined));
 });
 
+testWithBook("a restart keeps the page results of a document that still waits", async (
+  fixture,
+  documents,
+) => {
+  const { bq, jobs } = fixture;
+  const [{ id }] = await jobs.parts(ID) as [JobStatus];
+  documents.smudgedPage = 2;
+  await work(fixture);
+  documents.smudgedPage = undefined;
+  await (await planRetryJobs(bq, { id })).apply();
+
+  await jobs.publish(BOOK, {}, { messageId: ID });
+  await work(fixture);
+  assert.deepEqual((await jobs.status(id))?.result, [1, 2]);
+});
+
+testWithBook("a document that is redriven after a restart does not join erased pages", async (
+  fixture,
+  documents,
+) => {
+  const { bq, jobs } = fixture;
+  const [{ id }] = await jobs.parts(ID) as [JobStatus];
+  documents.smudgedPage = 2;
+  await work(fixture);
+  documents.smudgedPage = undefined;
+  await jobs.publish(BOOK, {}, { messageId: ID });
+
+  await (await planRedrive(bq, "pages.dlq")).apply();
+  await (await planRedrive(bq, "default.dlq", { where: `id:${id}` })).apply();
+  await work(fixture);
+  assert.deepEqual(statesOf(await jobs.parts(id)), ["cancelled", "done"]);
+  assert.equal((await jobs.status(id))?.state, "failed");
+});
+
 testWithBook("the records of all levels expire with the done book", async (fixture) => {
   await work(fixture);
   assert.equal(await fixture.records(), 1 + 2 + 4);

@@ -274,10 +274,10 @@ jobTest(
     assert.equal((await jobs.status(other))?.state, "waiting");
     assert.deepEqual((await jobs.status(parent))?.parts, { total: 1, ended: 1, failed: 1 });
 
-    // Only the ready job is imported. The parent runs too, because its only part has finished.
+    // Only the ready job is imported. The parent fails, because its only part has failed.
     await (await planImport(bq, () => kept)).apply();
     startWorker(crew);
-    await jobs.result(parent);
+    await assert.rejects(jobs.result(parent), /its part .* has failed/);
     await eventually(async () => (await jobs.status(ready))?.state === "done");
   },
 );

@@ -15,7 +15,7 @@ import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
 import { readWorkerRows } from "../../companion/workers/reports.ts";
 import { cancelJob as cancel } from "../../jobs/cancelling.ts";
-import { Groups, partIdsOf } from "../../jobs/groups.ts";
+import { Groups, partIdsIn } from "../../jobs/groups.ts";
 import {
   decodeRecord,
   DEFAULT_KEEP_MS,
@@ -165,7 +165,7 @@ export async function findJob(
   const cancelledParts: JobDetails[] = [];
   const otherParts: JobDetails[] = [];
   let [cancelledPartCount, otherPartCount] = [0, 0];
-  for await (const [id, part] of readRecords(records, group ? partIdsOf(group) : [], signal)) {
+  for await (const [id, part] of readRecords(records, partIdsIn(record), signal)) {
     if (!isInQueues(queues, part)) continue;
     if (part.state === "failed") {
       if (failedParts.length < maxParts) failedParts.push(toDetails(id, part));
@@ -218,14 +218,14 @@ export async function cancelJob(
 }
 
 /** Yields the records of a job's parts, to any depth. */
-async function* readAllParts(records: Records, { group }: JobRecord): AsyncGenerator<JobRecord> {
-  for (let groups = group ? [group] : []; groups.length > 0;) {
-    const partIds = groups.flatMap(partIdsOf);
-    groups = [];
+async function* readAllParts(records: Records, job: JobRecord): AsyncGenerator<JobRecord> {
+  for (let partIds = partIdsIn(job); partIds.length > 0;) {
+    const nextLevel: string[][] = [];
     for await (const [, part] of readRecords(records, partIds)) {
-      if (part.group) groups.push(part.group);
+      nextLevel.push(partIdsIn(part));
       yield part;
     }
+    partIds = nextLevel.flat();
   }
 }
 

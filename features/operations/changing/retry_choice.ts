@@ -12,7 +12,7 @@
 
 import { BabelQueueError } from "../../../core/errors.ts";
 import { orUndefined } from "../../../core/thrown.ts";
-import { isPartOf, partIdsOf } from "../../jobs/groups.ts";
+import { isPartOf, partIdsIn } from "../../jobs/groups.ts";
 import { type JobRecord, MAX_ID_LENGTH } from "../../jobs/record_format.ts";
 import type { Records } from "../../jobs/record_store.ts";
 import { isOrphan } from "../../jobs/retrying.ts";
@@ -184,10 +184,8 @@ export class RetryChoice {
     const levels: string[][] = [];
     for (let ids = [parentId]; ids.length > 0; levels.push(ids)) {
       await this.#loadRecords(ids);
-      ids = ids.flatMap((id) => {
-        const { state, group } = this.recordsById.get(id) ?? {};
-        return group && state !== "cancelled" ? partIdsOf(group) : [];
-      });
+      ids = ids.map((id) => this.recordsById.get(id))
+        .filter((record) => record?.state !== "cancelled").flatMap(partIdsIn);
     }
     return levels.flat();
   }

@@ -26,7 +26,7 @@ async function finishedParent(parts: readonly object[]): Promise<Visit> {
   const after = parts.map((data) => ({ message: PART, data }));
   await jobs.publish(PARENT, {}, { messageId: "report", after });
   void visit.bq.run({ concurrency: 10 });
-  await eventually(async () => (await jobs.status("report"))?.state === "done");
+  await eventually(async () => (await jobs.status("report"))?.state === "failed");
   return visit;
 }
 

@@ -528,6 +528,6 @@ testWithService(
       await warningsOf("data.n:bad"),
       /omits 1 of their failed parent jobs, such as 'album'/,
     );
-    assert.doesNotMatch(await warningsOf("error~down"), /failed parent jobs/);
+    assert.doesNotMatch(await warningsOf("data.n:bad,album"), /failed parent jobs/);
   },
 );

@@ -182,13 +182,17 @@ export function idInUseError({ messageId }: MessageContext): DeferError {
   return new DeferError(SUCCESSOR_WAIT_MS, `Cannot start job '${messageId}' yet: ${reason}`);
 }
 
-/** Ends the run if the job has been split, by this delivery or by another. */
+/** Ends the run if the job has been split, by this delivery or by another, or cancelled. */
 function assertMayContinue(ctx: MessageContext, run: JobRun): void {
   const workerRun = ctx["~run"];
   if (run.role === "duplicate") {
     throw workerRun.rerun = new DeferError(0, `job '${ctx.messageId}' is waiting for its parts`);
   }
   if (workerRun.reason) throw workerRun.reason;
+  if (run.isSuperseded) {
+    // The next delivery drops the message.
+    throw workerRun.rerun = new DeferError(0, `job '${ctx.messageId}' was cancelled`);
+  }
   if (run.role === "successor") throw workerRun.rerun = idInUseError(ctx);
 }
 

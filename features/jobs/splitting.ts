@@ -18,6 +18,7 @@ import { tickIn } from "../../internal/util/tick_meta.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { isFullError } from "../../transports/kit/rules.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
+import { precedesCancel } from "./cancelling.ts";
 import { initialDeadline, newGroup, partIdsOf } from "./groups.ts";
 import type { JobRun } from "./job_run.ts";
 import { computeDueTime, type PreparedMessage } from "./new_job.ts";
@@ -150,6 +151,8 @@ export class Splitter {
       const { record } = job;
       if (isTaken(run, record)) throw refusalError(ctx, TAKEN);
       if (record?.state === "cancelled" || record?.group !== undefined) return job;
+      // The id was cancelled and published again meanwhile, so a worker would drop the copy.
+      if (precedesCancel(record, ctx.delivery.body)) return job;
       if (ctx["~run"].reason) throw ctx["~run"].reason;
       if (failures.length === MAX_FAILED_WRITES) throw failures.at(-1);
       if (record?.state === "done" && record.parentId !== undefined) {

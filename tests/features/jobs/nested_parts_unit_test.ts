@@ -8,6 +8,7 @@
  */
 
 import { DeferError } from "@bq/core";
+import { defineCompanion } from "@bq/core/companion";
 import type { JobStatus } from "@bq/core/jobs";
 import { planDropTimers, planRedrive, planRetryJobs } from "@bq/core/operations";
 import assert from "node:assert/strict";
@@ -184,6 +185,27 @@ test("a job that is cancelled during after() creates no parts", () =>
     await work(fixture);
     assert.equal((await jobs.status(id))?.state, "cancelled");
     assert.deepEqual(runs, { splits: 1, pages: 0, joins: 0 });
+    assert.deepEqual(await countMessages(bq), { queued: 0, dead: 0 });
+  }));
+
+test("a job that is cancelled and published again during after() gets only the new parts", () =>
+  withJobs({}, async (fixture) => {
+    const { bq, jobs, clock } = fixture;
+    const { runs } = handleDocuments(jobs, {
+      after: ({ pages }) => clock.sleep(100).then(() => pagesOf(pages)),
+    });
+    // This job has no record yet, so the cancel frees its id at once.
+    await bq.publish(DOCUMENT, { pages: 1 }, { messageId: ID });
+    const running = bq.run({ queues: { default: 1, pages: 1 } });
+    await clock.advance(50);
+    // A client of another process, whose writes the worker does not hear of.
+    const other = fixture.client({ companion: defineCompanion(fixture.store) }).jobs;
+    await other.cancel(ID);
+    await other.publish(DOCUMENT, { pages: 2 }, { messageId: ID });
+    await clock.advance(5_000);
+    await Promise.all([bq.stop(), running, clock.advance(100)]);
+    assert.deepEqual((await jobs.status(ID))?.result, [1, 2]);
+    assert.deepEqual(runs, { splits: 2, pages: 2, joins: 1 });
     assert.deepEqual(await countMessages(bq), { queued: 0, dead: 0 });
   }));
 

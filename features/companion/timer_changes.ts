@@ -92,7 +92,7 @@ export async function* timerPages(
 }
 
 /** Decodes a stored timer. If it is unreadable, its raw bytes become the body. */
-function toListedTimer(record: StoredTimer, target: string): ListedTimer {
+export function toListedTimer(record: StoredTimer, target: string): ListedTimer {
   const timer = orUndefined(() => decodeTimer(record.data));
   const { body = record.data, headers = {}, key = null, timer: metadata } = timer?.message ?? {};
   // A timer that cannot be published is _parked_: the store gets a due time that never comes.

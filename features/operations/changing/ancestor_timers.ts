@@ -12,10 +12,9 @@
 
 import { orUndefined } from "../../../core/thrown.ts";
 import type { Link } from "../../companion/link.ts";
-import type { ListedTimer } from "../../companion/timer_changes.ts";
+import { type ListedTimer, toListedTimer } from "../../companion/timer_changes.ts";
 import { decodeTimer } from "../../companion/timers/timer.ts";
-import { hasMessageId } from "../../companion/timers/versions.ts";
-import { Records, type StoredEntry } from "../../jobs/record_store.ts";
+import { Records } from "../../jobs/record_store.ts";
 import { readRecords } from "./jobs.ts";
 
 /** Returns the timers on `queue` of the ancestors of these messages' jobs. */
@@ -43,27 +42,10 @@ export async function findAncestorTimers(
   );
   return entries.flatMap((entry) => {
     const target = link.names.servedBy(queue).find((name) => link.names.of(name) === entry?.queue);
-    return target === undefined ? [] : toWaitingTimer(entry!, target) ?? [];
+    if (target === undefined) return [];
+    // A read by id omits the due time. The timer itself has it, unless it cannot be decoded, and no
+    // part can make such a timer due.
+    const dueAtMs = orUndefined(() => decodeTimer(entry!.data).dueAtMs);
+    return dueAtMs === undefined ? [] : toListedTimer({ ...entry!, dueAtMs }, target);
   });
-}
-
-/** Returns undefined for a timer that cannot be decoded, which no part can make due. */
-function toWaitingTimer(entry: StoredEntry, target: string): ListedTimer | undefined {
-  const timer = orUndefined(() => decodeTimer(entry.data));
-  if (timer === undefined) return undefined;
-  const { dueAtMs, message: { body, headers = {}, key = null, timer: metadata } } = timer;
-  const record = { ...entry, dueAtMs };
-  return {
-    body,
-    headers,
-    key,
-    target,
-    record,
-    isTick: false,
-    ...(metadata?.copyFor && { copyFor: metadata.copyFor }),
-    ...(metadata?.properties && { properties: metadata.properties }),
-    state: "delayed",
-    dueAtMs,
-    cancelable: hasMessageId(record),
-  };
 }

@@ -132,7 +132,7 @@ for (const [name, [companion, limitStore]] of Object.entries(STORES)) {
           (await ctx.parts()).map(({ state, result, error }) =>
             state === "failed" ? error : result ?? state
           )),
-        { bigint: true },
+        { bigint: true, allowFailedParts: true },
       );
       const work = async (queue: string) => {
         while ((await bq.consume({ queue, waitMs: 0 })).handled > 0);

@@ -138,7 +138,7 @@ for (const [name, companion] of Object.entries(STORES)) {
           ctx,
         ) => (ran.push(textOf(given, ctx)),
           (await ctx.parts()).map(({ state, result }) => result ?? state)),
-        { bigint: true },
+        { bigint: true, allowFailedParts: true },
       );
       const work = async (queue: string) => {
         while ((await bq.consume({ queue, waitMs: 0 })).handled > 0);

@@ -83,7 +83,10 @@ export async function retryFailedJobs(world: World): Promise<void> {
 function startWorker(world: World, runs: Work[]): Client {
   const worker = new Client(world, "mended worker");
   for (const kind of ["job", "parent", "unknown"] as const) {
-    worker.jobs!.handle(urnOf(kind), (_, ctx) => void runs.push(world.byId.get(ctx.messageId)!));
+    // A part that was cancelled or deleted cannot be retried, but its parent must still run.
+    worker.jobs!.handle(urnOf(kind), (_, ctx) => void runs.push(world.byId.get(ctx.messageId)!), {
+      allowFailedParts: kind === "parent",
+    });
   }
   void worker.bq.run();
   return worker;

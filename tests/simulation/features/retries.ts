@@ -85,7 +85,7 @@ function startWorker(world: World, runs: Work[]): Client {
   for (const kind of ["job", "parent", "unknown"] as const) {
     // A part that was cancelled or deleted cannot be retried, but its parent must still run.
     worker.jobs!.handle(urnOf(kind), (_, ctx) => void runs.push(world.byId.get(ctx.messageId)!), {
-      allowFailedParts: kind === "parent",
+      allowFailedParts: true,
     });
   }
   void worker.bq.run();

@@ -44,6 +44,7 @@ const JOB_RETRY_EXPLANATIONS: Explanations = {
     "the job failed in another consumer group or subscription; to retry the job, connect with " +
     "that group or subscription",
   orphan: "a part of a job that was cancelled, was restarted or has expired",
+  partsGone: "a parent job whose parts have expired or were replaced; publish the job again",
   partsElsewhere: "a parent job with failed parts outside the allowed queues",
   poison: "the worker could not accept the message; inspect it before you redrive it",
   noTarget: "the job's queue is unknown, or is a destination that cannot be published to, such " +

@@ -21,6 +21,7 @@ import {
   expiryOf,
   type HandlerOutput,
   hasOutput,
+  isFinal,
   type JobRecord,
   type Retention,
   toErrorFields,
@@ -320,6 +321,8 @@ export class JobRun implements MessageOfJob {
     { failure, delayMs = 0, ...change }: RunChange,
   ): JobRecord | undefined {
     if (this.isForeign(record)) return undefined;
+    // A parent whose record has expired would not own a new one, so it stores only how it ends.
+    if (record === undefined && this.seed !== undefined && !isFinal(change.state)) return undefined;
     const { attempt, queue, urn } = this.#ctx;
     const { error: _error, cause: _cause, progress: storedProgress, ...keptFields } = record ??
       {} as Partial<JobRecord>;

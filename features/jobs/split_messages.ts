@@ -18,7 +18,7 @@ import { belongsToOtherStart } from "./starts.ts";
 /**
  * What a message is to a job's record:
  *
- * - `owner`: it has the seed, or the job is not split.
+ * - `owner`: it has the seed, or it is the message of a job that is not split.
  * - `duplicate`: it is the original, which the split has replaced. It is acknowledged.
  * - `successor`: it is a new job with the same id. It starts once the split job has ended.
  * - `stranger`: it belongs to another consumer or an earlier job. It never changes the record.
@@ -36,10 +36,9 @@ export interface MessageOfJob {
 
 export function roleOf(message: MessageOfJob, record: JobRecord | undefined): Role {
   if (isOwnedBy(record, message)) return "owner";
+  if (message.seed !== undefined) return "stranger";
   const { consumer, createdAtMs } = record!.group!.splitFrom!;
-  const isStranger = message.seed !== undefined || message.consumer !== consumer ||
-    belongsToOtherStart(record, message);
-  if (isStranger) return "stranger";
+  if (message.consumer !== consumer || belongsToOtherStart(record, message)) return "stranger";
   // Only its parent publishes a part, so a part's id is never used again.
   if (record!.parentId !== undefined) return "duplicate";
   if ((message.createdAtMs ?? null) !== createdAtMs) return "successor";
@@ -47,12 +46,16 @@ export function roleOf(message: MessageOfJob, record: JobRecord | undefined): Ro
   return createdAtMs === null && isFinal(record!.state) ? "successor" : "duplicate";
 }
 
-/** Returns false if the job is split, and the message is not the copy that the split stored. */
+/**
+ * Returns false if the job is split, and the message is not the copy that the split stored. Nor
+ * does a parent's message own a record without parts, which is that of a later job with its id.
+ */
 export function isOwnedBy(
   record: JobRecord | undefined,
   message: { readonly seed?: string | undefined },
 ): boolean {
-  return record?.group?.splitFrom === undefined || record.group.seed === message.seed;
+  if (record?.group === undefined) return record === undefined || message.seed === undefined;
+  return record.group.splitFrom === undefined || record.group.seed === message.seed;
 }
 
 /** Returns the seed in a message's `meta`. Every parent's message has one, split or not. */

@@ -239,6 +239,8 @@ export class RetryChoice {
     else if (!this.#letters.belongsTo(letter, record) || !isInQueues(this.#scope.queues, record)) {
       return "otherJob";
     }
+    // The record does not list the parts that this message has waited for, so it could only fail.
+    if (letter.seed && letter.seed !== record?.group?.seed) return "partsGone";
     // On Kafka and Pulsar, `copyFor` identifies the consumer group in which the message failed.
     const ownGroupTag = this.#records.link.host.transport.forCompanion?.copyFor?.(
       record?.queue ?? queue,

@@ -78,11 +78,9 @@ function missingPartWarnings(
 /** Returns why not all parts of a retried job can succeed, or undefined if they can. */
 function findObstacle(
   { recordsById, unretriableParts }: RetryChoice,
-  { letter, record, isParent }: Retry,
+  { record, isParent }: Retry,
 ): string | undefined {
-  if (!isParent) {
-    return letter.seed === undefined ? undefined : "its parts have expired or were replaced";
-  }
+  if (!isParent) return undefined;
   for (const partId of partIdsOf(record!.group!)) {
     const state = recordsById.get(partId)?.state;
     if (state === undefined) return `the part '${partId}' has expired`;

@@ -15,8 +15,7 @@
  * 5. A cancel reaches all descendants.
  * 6. No message or timer is left behind.
  * 7. A new message with the id of a waiting job is not lost.
- * 8. A retry without faults completes a failed job, unless one of its parts was cancelled, or it
- *    has a dead letter from an earlier list.
+ * 8. A retry without faults completes a failed job, unless one of its parts was cancelled.
  *
  * `BQ_SIM_SEEDS` sets the least number of seeds. `BQ_SIM_SEED` plays one seed, and prints its history.
  *

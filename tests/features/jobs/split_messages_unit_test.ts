@@ -12,6 +12,7 @@
 
 import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 import { planRetryJobs } from "@bq/core/operations";
+import { redrive } from "@bq/core/redrive";
 import assert from "node:assert/strict";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -130,6 +131,22 @@ test("a new message restarts a failed job with new parts", () =>
     await publishMessage(fixture, 2);
     await work(fixture);
     assert.deepEqual((await fixture.jobs.status(ID))?.result, [1, 2]);
+  }));
+
+test("a redriven parent does not fail the job that has taken its id and has not split yet", () =>
+  withJobs({}, async (fixture) => {
+    const { bq, jobs } = fixture;
+    handleDocuments(jobs).smudgedPage = 3;
+    await jobs.publish(DOCUMENT, { pages: 3 }, { messageId: ID });
+    await work(fixture);
+    await jobs.publish(DOCUMENT, { pages: 2 }, { messageId: ID, delayMs: 60_000 });
+    await redrive(bq, "default.dlq");
+    await work(fixture);
+    assert.equal((await jobs.status(ID))?.state, "waiting");
+    assert.equal((await bq.size("default.dlq")).ready, 1);
+
+    await work(fixture, ["default", "pages"], 60_000);
+    assert.deepEqual((await jobs.status(ID))?.result, [1, 2]);
   }));
 
 test("a new message that the idempotent plugin skips leaves the done job's result", () =>

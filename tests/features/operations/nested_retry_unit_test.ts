@@ -163,12 +163,12 @@ for (const how of ["cancelled", "dropped"]) {
   });
 }
 
-bookTest("a plan says that a book cannot succeed once its records have expired", async (books) => {
+bookTest("a retry skips a book whose records have expired", async (books) => {
   await books.failBook();
   // A failed parent and its parts are kept for 14 days.
   await books.fixture.clock.advance(15 * DAY);
-  const { warnings } = await books.planRetry({ id: "b", queue: "default" });
-  assert.match(warnings.join(), /Job 'b' will fail again.*its parts have expired/);
+  const { count, skipped } = await books.planRetry({ id: "b", queue: "default" });
+  assert.deepEqual({ count, skipped }, { count: 0, skipped: { partsGone: 1 } });
 });
 
 bookTest("a retry skips another consumer group's dead letter with the book's id", async (books) => {

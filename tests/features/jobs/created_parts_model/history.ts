@@ -272,12 +272,7 @@ class History {
   async #recover(): Promise<void> {
     const audit = this.#audit;
     const stateOf = (id: string): string | undefined => audit.records.get(id)?.state;
-    // A retry takes a job's latest dead letter, which fails again if its list has been replaced.
-    const letters = await Array.fromAsync(this.#world.broker.peek("default.dlq"));
-    const staleIds = letters.map(({ body }) => JSON.parse(new TextDecoder().decode(body)).meta)
-      .filter(({ id, bq_parts: seed }) => seed && seed !== audit.records.get(id)?.group?.seed)
-      .map(({ id }) => id);
-    const failedIds = IDS.filter((id) => !staleIds.includes(id)).filter((id) =>
+    const failedIds = IDS.filter((id) =>
       stateOf(id) === "failed" && !audit.descendantsOf(id).map(stateOf).includes("cancelled")
     );
     if (failedIds.length === 0) return;

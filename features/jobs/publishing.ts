@@ -118,10 +118,11 @@ export function checkParts(after: unknown): JobPart[] {
   };
   if (!Array.isArray(after)) return refuseOption("after", after, "an array of parts");
   if (after.length > MAX_PARTS) refuseOption("after.length", after.length, `at most ${MAX_PARTS}`);
-  return Array.from(
-    after as JobPart[],
-    (part, index) => withSnapshots(checkOptions(part, partChecks, `after[${index}].`)),
-  );
+  return Array.from(after as JobPart[], (part, index) => {
+    const name = `after[${index}]`;
+    if (part instanceof Promise) refuseOption(name, part, "a part; await it, as with Promise.all");
+    return withSnapshots(checkOptions(part, partChecks, `${name}.`));
+  });
 }
 
 export class JobPublisher {

@@ -141,6 +141,7 @@ for (
     // 170 × 100,000 bytes are 16.2 MiB.
     { what: "more than 16 MiB", parts: () => Array(170).fill(LARGE_PAGE), reason: /16 MiB/ },
     { what: "undefined", parts: () => undefined, reason: /array/ },
+    { what: "promises", parts: () => [Promise.resolve({})], reason: /after\[0\].*Promise\.all/ },
   ]
 ) {
   test(`a job whose after() returns ${what} is refused, and no part is stored`, () =>

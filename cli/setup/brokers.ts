@@ -10,6 +10,8 @@ import { UsageError } from "../terminal/exit.ts";
 import { optionalPackage } from "./optional_package.ts";
 import { VERSION } from "./version.ts";
 
+type Factory = (url: string, options?: object) => Transport;
+
 /** Returns a factory for `transportFor` that imports the package `@bq/<name>`. */
 function importer(name: string, load: () => Promise<unknown>): () => Promise<unknown> {
   // If the library was installed from a git URL, each transport is a subpath of `@bq/core`.
@@ -37,8 +39,11 @@ const IMPORTERS: TransportFactories<Promise<unknown>> = {
 /** Creates the transport for a URL. Errors never quote the URL, which may contain a password. */
 export async function transportOf(rawUrl: string): Promise<Transport> {
   const url = cleanUrl("url", rawUrl);
-  const brokerPackage = await importTransport(url);
-  return (brokerPackage as { transportFromUrl(url: string): Transport }).transportFromUrl(url);
+  const brokerPackage = await importTransport(url) as Record<string, Factory>;
+  // Each package exports its factory under its name in `IMPORTERS`.
+  const name = Object.keys(IMPORTERS).find((name) => name in brokerPackage)!;
+  // An operator must be able to inspect and empty a Redis server that evicts keys.
+  return brokerPackage[name]!(url, name === "redis" ? { allowEviction: true } : undefined);
 }
 
 /** Imports the transport package for a URL. */

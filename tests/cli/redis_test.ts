@@ -7,7 +7,7 @@
  * @level short
  */
 
-import { transportFromUrl } from "@bq/redis";
+import { redis } from "@bq/redis";
 import assert from "node:assert/strict";
 import { createServer, type Socket } from "node:net";
 import { absentRedis, brokerOfFile, startRedis } from "../fixtures/brokers/mod.ts";
@@ -23,7 +23,7 @@ for (const layout of ["", "?layout=zset"]) {
   test(`the commands inspect and repair dead letters on Redis${layout}`, () => {
     const url = broker().url + layout;
     const queue = `q-${crypto.randomUUID()}`;
-    return runIncidentCommands({ url, queue, transport: transportFromUrl(url) }, runBq, false);
+    return runIncidentCommands({ url, queue, transport: redis(url) }, runBq, false);
   }, { ignore });
 }
 

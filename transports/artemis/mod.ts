@@ -17,6 +17,6 @@
  * @module
  */
 
-export { artemis, type ArtemisTransport, transportFromUrl } from "./transport.ts";
+export { artemis, type ArtemisTransport } from "./transport.ts";
 export type { ArtemisClientOptions, ArtemisOptions } from "./options.ts";
 export type { AmqpConnection, AmqpConnectionEvent } from "./client.ts";

@@ -15,7 +15,6 @@ import {
   type Delivery,
   type Driver,
   type DriverAdmin,
-  optionsOfUrl,
   type Peeked,
   type PeekOptions,
   PublishWindow,
@@ -336,26 +335,4 @@ function createAdmin(scheduler: boolean): DriverAdmin<OpenState> {
     size: ({ management }, queue, reportsMissing) =>
       countMessages(management, queue, reportsMissing),
   };
-}
-
-/**
- * Creates a transport for the `bq` command. It takes the same URL as {@linkcode artemis}.
- *
- * @param url The URL.
- * @returns The transport, not yet connected.
- * @throws {BabelQueueError} `invalid_option`. The message never contains a password.
- * @internal Exported for the packages of this library.
- *
- * @example A transport for a tool
- * ```ts
- * import { transportFromUrl } from "@bq/artemis";
- * import assert from "node:assert/strict";
- *
- * const transport = transportFromUrl("artemis://localhost:5672");
- * assert.equal(transport.name, "artemis");
- * await transport.close();
- * ```
- */
-export function transportFromUrl(url: string): ArtemisTransport {
-  return artemis(optionsOfUrl(url, {}).url);
 }

@@ -15,7 +15,7 @@
  * @module
  */
 
-export { serviceBus, type ServiceBusTransport, transportFromUrl } from "./transport.ts";
+export { serviceBus, type ServiceBusTransport } from "./transport.ts";
 export type { NamespaceOptions, ServiceBusClientOptions, ServiceBusOptions } from "./options.ts";
 export type { ServiceBusClient } from "./client.ts";
 export type { AccessToken, TokenCredential } from "./connecting/tokens.ts";

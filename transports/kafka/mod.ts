@@ -16,7 +16,7 @@
  * @module
  */
 
-export { kafka, type KafkaTransport, transportFromUrl } from "./transport.ts";
+export { kafka, type KafkaTransport } from "./transport.ts";
 export type {
   BrokerOptions,
   GroupOptions,

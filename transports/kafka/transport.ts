@@ -16,12 +16,15 @@ import {
   defineTransport,
   type Driver,
   firstOf,
+  isRepublished,
+  mayOutliveGroup,
   Once,
-  optionsOfUrl,
   type Outgoing,
   type Peeked,
   type PeekOptions,
   type PublishOutcome,
+  publishUnrefused,
+  purposeOf,
   type QueueSize,
   type SizeOptions,
   toHex,
@@ -31,7 +34,7 @@ import {
   watchCredentials,
 } from "@bq/core/transport";
 import { assertTopic, checkTopicsWith, countQueue, type TopicFinding } from "./admin/admin.ts";
-import type { IncomingRecord, KafkaReader } from "./client.ts";
+import { type IncomingRecord, type KafkaReader, type OutgoingRecord } from "./client.ts";
 import { adaptClient, BrokerConnection } from "./connection.ts";
 import { DeadLetterTopics } from "./dead_letter_topics.ts";
 import { diagnose } from "./admin/diagnose.ts";
@@ -238,25 +241,27 @@ async function publish(
   const { options, context: { clock }, connection, publisher } = state;
   if (messages.some(({ delayMs = 0 }) => delayMs > 0)) assertTierNamesFit(options, queue);
   const target = { topic: options.prefix + queue, tiersMs: options.tiersMs, nowMs: clock.now() };
-  // A message with `from` is a copy of a delivery, as in a redrive. The publisher compresses copies
-  // that are too large.
   const records = messages.map((message) =>
     buildPublishRecord(
       message,
+      purposeOf(queue, message),
       message.from && RecordDelivery.recordOf(message.from, state),
       target,
     )
   );
-  const areAllCopies = messages.every(({ from }) => from !== undefined);
-  // Only a redriven dead letter is both a copy and addressed to a group, apart from a timer.
-  const groupIds = records.map((record, index) =>
-    messages[index]!.from && !messages[index]!.timer ? addressedGroupOf(record) : undefined
+  const areAllCopies = messages.every((message) => isRepublished(purposeOf(queue, message)));
+  const send = (accepted: readonly OutgoingRecord[]): Promise<readonly PublishOutcome[]> =>
+    publisher.publish(queue, accepted, signal, areAllCopies);
+  const groupIds = messages.map((message, index) =>
+    mayOutliveGroup(purposeOf(queue, message)) ? addressedGroupOf(records[index]!) : undefined
   );
-  const refusals = groupIds.every((groupId) => groupId === undefined)
-    ? []
-    : await refusalsOfAbsentGroups(connection.client, target.topic, groupIds);
-  const accepted = records.filter((_, index) => refusals[index] === undefined);
-  const outcomes = await publisher.publish(queue, accepted, signal, areAllCopies);
+  const outcomes = groupIds.every((groupId) => groupId === undefined)
+    ? await send(records)
+    : await publishUnrefused(
+      records,
+      await refusalsOfAbsentGroups(connection.client, target.topic, groupIds),
+      send,
+    );
   // If a write is in doubt or no producer could start, check whether any broker still answers.
   for (const outcome of outcomes) {
     if (outcome.status === "confirmed") continue;
@@ -264,9 +269,7 @@ async function publish(
     void connection.probe(outcome.error);
     break;
   }
-  if (accepted.length === records.length) return outcomes;
-  const acceptedOutcomes = outcomes.values();
-  return records.map((_, index) => refusals[index] ?? acceptedOutcomes.next().value!);
+  return outcomes;
 }
 
 /** Starts a subscription. `book` has its queue and options, and tracks its unsettled deliveries. */
@@ -368,26 +371,4 @@ async function* queues(state: OpenState, signal: AbortSignal | undefined): Async
     // `workTopicOf` returns null unless the topic is a retry tier.
     if (isInNamespace && workTopicOf(topic) === null) yield topic.slice(prefix.length);
   }
-}
-
-/**
- * Creates a transport for the `bq` command. It takes the same URL as {@linkcode kafka}.
- *
- * @param url A `kafka://` URL, with any settings in its query.
- * @returns The transport, not yet connected.
- * @throws {BabelQueueError} `invalid_option`. The message never contains a password.
- * @internal Exported for the packages of this library.
- *
- * @example A transport for a tool
- * ```ts
- * import { transportFromUrl } from "@bq/kafka";
- * import assert from "node:assert/strict";
- *
- * const transport = transportFromUrl("kafka://localhost:9092?group=billing&tiers=5000,60000");
- * assert.equal(transport.name, "kafka");
- * await transport.close();
- * ```
- */
-export function transportFromUrl(url: string): KafkaTransport {
-  return kafka(optionsOfUrl(url, {}).url);
 }

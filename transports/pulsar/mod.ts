@@ -16,7 +16,7 @@
  * @module
  */
 
-export { pulsar, type PulsarTransport, transportFromUrl } from "./transport.ts";
+export { pulsar, type PulsarTransport } from "./transport.ts";
 export type { PulsarClientOptions, PulsarOptions } from "./options.ts";
 export type {
   PulsarClient,

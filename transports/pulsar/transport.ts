@@ -15,10 +15,11 @@ import {
   type Driver,
   type DriverAdmin,
   firstOf,
+  mayOutliveGroup,
   Once,
-  optionsOfUrl,
   type Peeked,
   type PeekOptions,
+  purposeOf,
   type QueueSize,
   type SizeOptions,
   sleep,
@@ -133,9 +134,7 @@ export function pulsar(
           ? toDerivedMessage(message, original, markPrefixOf(queue, resolved))
           : toMessage(message);
       });
-      const isRedrive = messages.some(({ from, native }) =>
-        native !== undefined || (from !== undefined && from.queue !== queue)
-      );
+      const isRedrive = messages.some((message) => mayOutliveGroup(purposeOf(queue, message)));
       if (!isRedrive) return publisher.publish(queue, pulsarMessages, signal);
       const setup = { admin, publisher, options: resolved, clock: connections.context.clock };
       return publishRedriven(setup, queue, pulsarMessages, signal);
@@ -350,26 +349,4 @@ function createDriverAdmin(options: ResolvedOptions): DriverAdmin<OpenTransport>
     diagnose: ({ admin, connections: { context: { clock } }, closed }, request) =>
       diagnose({ admin, options, clock, closing: closed }, request),
   };
-}
-
-/**
- * Creates a transport for the `bq` command. It takes the same URLs as {@linkcode pulsar}.
- *
- * @param url The URL.
- * @returns The transport, not yet connected.
- * @throws {BabelQueueError} `invalid_option`. The message never contains a password.
- * @internal Exported for the packages of this library.
- *
- * @example A transport for a tool
- * ```ts
- * import { transportFromUrl } from "@bq/pulsar";
- * import assert from "node:assert/strict";
- *
- * const transport = transportFromUrl("ws://localhost:8080?subscription=billing");
- * assert.equal(transport.name, "pulsar");
- * await transport.close();
- * ```
- */
-export function transportFromUrl(url: string): PulsarTransport {
-  return pulsar(optionsOfUrl(url, {}).url);
 }

@@ -16,7 +16,7 @@
  * @module
  */
 
-export { rabbitmq, transportFromUrl } from "./transport.ts";
+export { rabbitmq } from "./transport.ts";
 export type { RabbitmqClientOptions, RabbitmqOptions } from "./options.ts";
 export type {
   RabbitChannel,

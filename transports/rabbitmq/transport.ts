@@ -18,9 +18,9 @@ import {
   type Driver,
   firstOf,
   type OpenOptions,
-  optionsOfUrl,
   type Outgoing,
   outgoingHeaders,
+  purposeOf,
   type QueueSize,
   type Transport,
   type TransportContext,
@@ -316,7 +316,7 @@ function createConnections(
 function toPublication(transport: OpenTransport, queue: string, message: Outgoing): Publication {
   const { options, books, knownHeaders } = transport;
   const { body, canonical, delayMs = 0, from, headers, native, verbatim } = message;
-  transport.omissions.check(queue, message);
+  if (!message.imported) transport.omissions.check(queue, message);
   // The AMQP message that this one derives from: an import brings its exported properties in
   // `native`, and a redrive names an unsettled delivery in `from`. A new message has neither.
   const origin = native === undefined ? from && findOrigin(books, from) : fromNative(native);
@@ -337,18 +337,27 @@ function toPublication(transport: OpenTransport, queue: string, message: Outgoin
  */
 function findRoutedQueue(
   target: string,
-  { from, headers, timer, verbatim }: Outgoing,
+  message: Outgoing,
   origin: RabbitMessage | Pick<RabbitMessage, "properties"> | undefined,
 ): string | undefined {
-  if (origin === undefined) {
-    return from?.routedTo ?? carriedRoutedTo(timer === undefined ? from?.headers : headers);
+  switch (purposeOf(target, message)) {
+    case "new":
+      return undefined;
+    case "timer":
+    case "import":
+      return carriedRoutedTo(origin ? origin.properties.headers : message.headers);
+    case "deadLetter":
+    case "putBack":
+    case "move": {
+      const { from, verbatim } = message;
+      // Only an unsettled delivery has the `fields` that show its route.
+      if (!from || !origin || !("fields" in origin)) {
+        return from?.routedTo ?? carriedRoutedTo(from?.headers);
+      }
+      if (verbatim) return routedToOf(from.queue, origin);
+      return from.routedTo ?? routedToIfReturning(target, origin);
+    }
   }
-  // An imported message has only properties, without the `fields` that show its route.
-  if (from === undefined || !("fields" in origin)) {
-    return carriedRoutedTo(origin.properties.headers);
-  }
-  if (verbatim) return routedToOf(from.queue, origin);
-  return from.routedTo ?? routedToIfReturning(target, origin);
 }
 
 /** Returns the original AMQP message of an unsettled delivery. */
@@ -480,27 +489,4 @@ async function* listQueues(
   for await (const { name, exclusive } of management!.queues(signal)) {
     if (!exclusive && !/^amq\.|\.delay\.\d+$/.test(name)) yield name;
   }
-}
-
-/**
- * Creates a transport from a URL, for the `bq` command. It takes the same URL as
- * {@linkcode rabbitmq}.
- *
- * @param url The broker's URL, whose query may set options.
- * @returns The transport, not yet connected.
- * @throws {BabelQueueError} `invalid_option`. The message never contains a password.
- * @internal Exported for the packages of this library.
- *
- * @example A transport for a tool
- * ```ts
- * import { transportFromUrl } from "@bq/rabbitmq";
- * import assert from "node:assert/strict";
- *
- * const transport = transportFromUrl("amqp://localhost:5672?queue_type=quorum");
- * assert.equal(transport.name, "rabbitmq");
- * await transport.close();
- * ```
- */
-export function transportFromUrl(url: string): Transport {
-  return rabbitmq(optionsOfUrl(url, {}).url);
 }

@@ -18,7 +18,7 @@
  */
 
 export type { LayoutMove } from "./admin/other_layout.ts";
-export { redis, type RedisTransport, transportFromUrl } from "./transport.ts";
+export { redis, type RedisTransport } from "./transport.ts";
 export { redisCompanion, type RedisCompanionOptions } from "./companion/companion.ts";
 export type { RedisClientOptions, RedisOptions } from "./options.ts";
 export type { ConnectionListener, RedisArgument, RedisClient, RedisReply } from "./client.ts";

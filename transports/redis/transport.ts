@@ -15,7 +15,6 @@ import {
   defineTransport,
   type Driver,
   type DriverAdmin,
-  optionsOfUrl,
   type Peeked,
   type PeekOptions,
   type PublishFunction,
@@ -199,9 +198,8 @@ export function redis(
       };
     },
     publish({ publish }, queue, messages, signal) {
-      for (const message of messages) {
-        // A due timer was checked when it was stored.
-        if (layout === legacy && !message.timer) refuseBinaryWithHeaders(queue, message);
+      if (layout === legacy) {
+        for (const message of messages) refuseBinaryWithHeaders(queue, message);
       }
       return publish(queue, messages, signal);
     },
@@ -301,27 +299,4 @@ function memoizePerQueue<T>(create: (queue: string) => T): (queue: string) => T 
     if (!values.has(queue)) values.set(queue, create(queue));
     return values.get(queue)!;
   };
-}
-
-/**
- * Creates a transport for the `bq` command. It accepts the same URLs as {@linkcode redis}. It sets
- * `allowEviction`, so that an operator can still inspect and empty a server that evicts keys.
- *
- * @param url A `redis://` or `rediss://` URL. Its query may set some of the options.
- * @returns The transport, not yet connected.
- * @throws {BabelQueueError} `invalid_option`. The message never contains a password.
- * @internal Exported for the packages of this library.
- *
- * @example A transport for a tool
- * ```ts
- * import { transportFromUrl } from "@bq/redis";
- * import assert from "node:assert/strict";
- *
- * const transport = transportFromUrl("redis://localhost:6379/0?layout=zset&prefix=shop:");
- * assert.equal(transport.name, "redis");
- * await transport.close();
- * ```
- */
-export function transportFromUrl(url: string): RedisTransport {
-  return redis(optionsOfUrl(url, {}).url, { allowEviction: true });
 }

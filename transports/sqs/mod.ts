@@ -17,7 +17,7 @@
  * @module
  */
 
-export { sqs, type SqsTransport, transportFromUrl } from "./transport.ts";
+export { sqs, type SqsTransport } from "./transport.ts";
 export type { SqsClientOptions, SqsOptions } from "./options.ts";
 export type { SqsClient } from "./client.ts";
 export type { CreateQueuesOptions } from "./admin/admin.ts";

@@ -13,7 +13,6 @@ import {
   type Driver,
   firstOf,
   type OpenOptions,
-  optionsOfUrl,
   type QueueSize,
   type SignalOptions,
   type SizeOptions,
@@ -313,26 +312,4 @@ async function createSource(
     mayLengthenLeases: book.options.keepsOrder === true && options.visibilitySeconds === undefined,
     maxDeliveries: snapshot ? (await readQueueSize(connection, queue)).ready : Infinity,
   });
-}
-
-/**
- * Creates a transport for the `bq` command. It accepts the same URLs as {@linkcode sqs}.
- *
- * @param url The URL.
- * @returns The transport, not yet connected.
- * @throws {BabelQueueError} `invalid_option`. The message never contains a password.
- * @internal Exported for the packages of this library.
- *
- * @example A transport for a tool
- * ```ts
- * import { transportFromUrl } from "@bq/sqs";
- * import assert from "node:assert/strict";
- *
- * const transport = transportFromUrl("sqs://eu-central-1");
- * assert.equal(transport.name, "sqs");
- * await transport.close();
- * ```
- */
-export function transportFromUrl(url: string): SqsTransport {
-  return sqs(optionsOfUrl(url, {}).url);
 }

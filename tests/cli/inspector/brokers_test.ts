@@ -6,8 +6,8 @@
  * @level long
  */
 
-import { transportFromUrl as rabbitmq } from "@bq/rabbitmq";
-import { transportFromUrl as redis } from "@bq/redis";
+import { rabbitmq } from "@bq/rabbitmq";
+import { redis } from "@bq/redis";
 import assert from "node:assert/strict";
 import {
   absentRabbitmq,

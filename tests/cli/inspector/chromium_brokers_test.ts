@@ -14,7 +14,7 @@ import { companionAdmin, sqlCompanion } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
 import { search } from "@bq/core/operations";
 import { pgExecutor } from "@bq/core/sql";
-import { transportFromUrl as rabbitmq } from "@bq/rabbitmq";
+import { rabbitmq } from "@bq/rabbitmq";
 import assert from "node:assert/strict";
 import pg from "pg";
 import { absentChromium } from "../../fixtures/brokers/chromium.ts";

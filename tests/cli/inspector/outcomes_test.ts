@@ -9,7 +9,7 @@
 import { memory } from "@bq/core";
 import { Jobs } from "@bq/core/jobs";
 import { planRetryJobs } from "@bq/core/operations";
-import { transportFromUrl as redis } from "@bq/redis";
+import { redis } from "@bq/redis";
 import assert from "node:assert/strict";
 import { absentRedis, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually } from "../../fixtures/harness.ts";

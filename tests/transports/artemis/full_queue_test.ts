@@ -9,7 +9,7 @@
  * @level long
  */
 
-import { transportFromUrl } from "@bq/artemis";
+import { artemis } from "@bq/artemis";
 import { BabelQueue } from "@bq/core";
 import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
@@ -31,9 +31,9 @@ for (const policy of ["FAIL", "BLOCK"]) {
         port,
         (peer) => peer.manage("broker", "addAddressSettings", queue, JSON.stringify(settings)),
       );
-      const publisher = new BabelQueue(transportFromUrl(url), { queue });
+      const publisher = new BabelQueue(artemis(url), { queue });
       await publisher.publish(SAMPLE_URN, {}).finally(() => publisher.close());
-      await assertRetriesInWorker(transportFromUrl(url), queue, /full|no credit/);
+      await assertRetriesInWorker(artemis(url), queue, /full|no credit/);
     },
     { ignore },
   );

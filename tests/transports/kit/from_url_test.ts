@@ -1,6 +1,6 @@
 /**
- * Tests how options are read from a broker's URL (`transports/kit/url_options.ts`), both by a
- * package's _factory_, such as `redis()`, and by its `transportFromUrl()`.
+ * Tests how options are read from a broker's URL (`transports/kit/url_options.ts`) by a
+ * package's _factory_, such as `redis()`.
  *
  * Nothing connects. The tests observe an option through its effect on the transport's capabilities.
  *
@@ -10,16 +10,16 @@
  */
 
 import assert from "node:assert/strict";
-import * as artemisPackage from "@bq/artemis";
-import * as serviceBusPackage from "@bq/azure-service-bus";
+import { artemis } from "@bq/artemis";
+import { serviceBus } from "@bq/azure-service-bus";
 import { serviceBusRest } from "@bq/azure-service-bus/rest";
 import { optionsOfUrl, type Transport, withUrlKeys } from "@bq/core/transport";
-import * as kafkaPackage from "@bq/kafka";
-import * as pulsarPackage from "@bq/pulsar";
-import * as rabbitmqPackage from "@bq/rabbitmq";
-import * as redisPackage from "@bq/redis";
+import { kafka } from "@bq/kafka";
+import { pulsar } from "@bq/pulsar";
+import { rabbitmq } from "@bq/rabbitmq";
+import { redis, redisCompanion } from "@bq/redis";
 import { redisHttp } from "@bq/redis/http";
-import * as sqsPackage from "@bq/sqs";
+import { sqs } from "@bq/sqs";
 import { sqsFetch } from "@bq/sqs/fetch";
 import { test } from "../../fixtures/harness.ts";
 
@@ -48,138 +48,122 @@ test("optionsOfUrl() throws for an unknown key, and lists the valid keys", () =>
   );
 });
 
-for (const entryPoint of ["a factory", "transportFromUrl()"]) {
-  const pick = <T>(
-    factory: (url: string) => T,
-    { transportFromUrl }: { transportFromUrl(url: string): T },
-  ) => entryPoint === "a factory" ? factory : transportFromUrl;
-  const artemis = pick(artemisPackage.artemis, artemisPackage);
-  const serviceBus = pick(serviceBusPackage.serviceBus, serviceBusPackage);
-  const kafka = pick(kafkaPackage.kafka, kafkaPackage);
-  const pulsar = pick(pulsarPackage.pulsar, pulsarPackage);
-  const rabbitmq = pick(rabbitmqPackage.rabbitmq, rabbitmqPackage);
-  const redis = pick(redisPackage.redis, redisPackage);
-  const sqs = pick(sqsPackage.sqs, sqsPackage);
-
-  for (const query of ["layout=zset&prefix=a:", "laravel=1&prefix=a:", "cluster=1&laravel=1"]) {
-    test(`Redis: ${entryPoint} enables native delays for the query '${query}'`, () => {
-      assert.equal(delayKind(redis(`redis://127.0.0.1?${query}`)), "native");
-    });
-  }
-
-  test(`Redis: ${entryPoint} defaults to the legacy layout, which has no delays and rejects a prefix`, () => {
-    assert.equal(delayKind(redis("redis://127.0.0.1")), "none");
-    assert.throws(() => redis("redis://127.0.0.1?prefix=a:"), /legacy layout does not use it/);
+for (const query of ["layout=zset&prefix=a:", "laravel=1&prefix=a:", "cluster=1&laravel=1"]) {
+  test(`Redis: a factory enables native delays for the query '${query}'`, () => {
+    assert.equal(delayKind(redis(`redis://127.0.0.1?${query}`)), "native");
   });
+}
 
-  test(`RabbitMQ: ${entryPoint} reads 'delay' from the query`, () => {
-    assert.equal(delayKind(rabbitmq("amqp://127.0.0.1?heartbeat=5&delay=queues")), "native");
+test("Redis: a factory defaults to the legacy layout, which has no delays and rejects a prefix", () => {
+  assert.equal(delayKind(redis("redis://127.0.0.1")), "none");
+  assert.throws(() => redis("redis://127.0.0.1?prefix=a:"), /legacy layout does not use it/);
+});
+
+test("RabbitMQ: a factory reads 'delay' from the query", () => {
+  assert.equal(delayKind(rabbitmq("amqp://127.0.0.1?heartbeat=5&delay=queues")), "native");
+});
+
+test("Kafka: a factory reads 'tiers' from the query", () => {
+  assert.deepEqual(kafka("kafka://127.0.0.1?ssl=1&tiers=500,9000").capabilities.publishDelay, {
+    kind: "tiers",
+    tiersMs: [500, 9_000],
   });
+});
 
-  test(`Kafka: ${entryPoint} reads 'tiers' from the query`, () => {
-    assert.deepEqual(kafka("kafka://127.0.0.1?ssl=1&tiers=500,9000").capabilities.publishDelay, {
-      kind: "tiers",
-      tiersMs: [500, 9_000],
-    });
+test("Artemis: a factory reads 'scheduler' from the query", () => {
+  assert.equal(delayKind(artemis("artemis+ssl://127.0.0.1?scheduler=off")), "none");
+});
+
+test("Pulsar: a factory reads 'subscription_type' and 'admin_url' from the query", () => {
+  assert.equal(pulsar("ws://127.0.0.1?subscription_type=Failover").capabilities.order, "key");
+  assert.equal(pulsar("pulsar://127.0.0.1").capabilities.peek, false);
+  assert.equal(
+    pulsar("pulsar://127.0.0.1?admin_url=http://127.0.0.1:8080").capabilities.peek,
+    true,
+  );
+});
+
+test("SQS: a factory reads 'fifo' from the query", () => {
+  assert.equal(sqs("sqs://eu-central-1?fifo=1").capabilities.order, "key");
+});
+
+test("Service Bus: a factory reads 'sessions' from a connection string or a query", () => {
+  const login = "Endpoint=sb://127.0.0.1;SharedAccessKeyName=a;SharedAccessKey=b";
+  assert.equal(serviceBus(`${login};Sessions=true`).capabilities.order, "key");
+  assert.equal(serviceBus("sb://a:b@127.0.0.1?sessions=1").capabilities.order, "key");
+  assert.notEqual(serviceBus(login).capabilities.order, "key");
+});
+
+const byScheme = { redis, amqp: rabbitmq, kafka, artemis, ws: pulsar, sqs, sb: serviceBus };
+for (const [scheme, create] of Object.entries(byScheme)) {
+  test(`a factory rejects an invalid ${scheme}:// URL without revealing its secret`, () => {
+    const suffixes = [
+      "u:hunter2@h?oops=1",
+      "u:1?hunter2@h",
+      "u:1?hunter2=x@h",
+      "u:hunter2#@h",
+      "u:1/hunter2@h",
+      "u:hunter2%@h",
+      "h?secret=hunter2",
+      "h?credentials=hunter2",
+    ];
+    for (
+      const url of [...suffixes.map((suffix) => `${scheme}://${suffix}`), "other://u:hunter2@h"]
+    ) {
+      assert.throws(() => create(url), (error: Error & { code?: string }) => {
+        assert.equal(error.code, "invalid_option", `${url} failed with code ${error.code}`);
+        assert.doesNotMatch(error.message, /hunter2/, `${url} failed with: ${error.message}`);
+        return true;
+      }, `${url} must be rejected`);
+    }
   });
-
-  test(`Artemis: ${entryPoint} reads 'scheduler' from the query`, () => {
-    assert.equal(delayKind(artemis("artemis+ssl://127.0.0.1?scheduler=off")), "none");
-  });
-
-  test(`Pulsar: ${entryPoint} reads 'subscription_type' and 'admin_url' from the query`, () => {
-    assert.equal(pulsar("ws://127.0.0.1?subscription_type=Failover").capabilities.order, "key");
-    assert.equal(pulsar("pulsar://127.0.0.1").capabilities.peek, false);
-    assert.equal(
-      pulsar("pulsar://127.0.0.1?admin_url=http://127.0.0.1:8080").capabilities.peek,
-      true,
-    );
-  });
-
-  test(`SQS: ${entryPoint} reads 'fifo' from the query`, () => {
-    assert.equal(sqs("sqs://eu-central-1?fifo=1").capabilities.order, "key");
-  });
-
-  test(`Service Bus: ${entryPoint} reads 'sessions' from a connection string or a query`, () => {
-    const login = "Endpoint=sb://127.0.0.1;SharedAccessKeyName=a;SharedAccessKey=b";
-    assert.equal(serviceBus(`${login};Sessions=true`).capabilities.order, "key");
-    assert.equal(serviceBus("sb://a:b@127.0.0.1?sessions=1").capabilities.order, "key");
-    assert.notEqual(serviceBus(login).capabilities.order, "key");
-  });
-
-  const byScheme = { redis, amqp: rabbitmq, kafka, artemis, ws: pulsar, sqs, sb: serviceBus };
-  for (const [scheme, create] of Object.entries(byScheme)) {
-    test(`${entryPoint} rejects an invalid ${scheme}:// URL without revealing its secret`, () => {
-      const suffixes = [
-        "u:hunter2@h?oops=1",
-        "u:1?hunter2@h",
-        "u:1?hunter2=x@h",
-        "u:hunter2#@h",
-        "u:1/hunter2@h",
-        "u:hunter2%@h",
-        "h?secret=hunter2",
-        "h?credentials=hunter2",
-      ];
-      for (
-        const url of [...suffixes.map((suffix) => `${scheme}://${suffix}`), "other://u:hunter2@h"]
-      ) {
-        assert.throws(() => create(url), (error: Error & { code?: string }) => {
-          assert.equal(error.code, "invalid_option", `${url} failed with code ${error.code}`);
-          assert.doesNotMatch(error.message, /hunter2/, `${url} failed with: ${error.message}`);
-          return true;
-        }, `${url} must be rejected`);
-      }
-    });
-  }
 }
 
 test("every factory accepts a URL followed by options, which override the URL's query", () => {
-  const { redis } = redisPackage;
   assert.equal(delayKind(redis("redis://127.0.0.1", { layout: "zset" })), "native");
   assert.equal(delayKind(redis("redis://127.0.0.1?layout=zset", { layout: "legacy" })), "none");
   assert.equal(delayKind(redis({ url: "redis://127.0.0.1?layout=zset" })), "native");
   assert.equal(
-    delayKind(rabbitmqPackage.rabbitmq("amqp://127.0.0.1", { delay: "queues" })),
+    delayKind(rabbitmq("amqp://127.0.0.1", { delay: "queues" })),
     "native",
   );
   assert.equal(
-    delayKind(kafkaPackage.kafka("kafka://127.0.0.1", { retryTiersMs: [500] })),
+    delayKind(kafka("kafka://127.0.0.1", { retryTiersMs: [500] })),
     "tiers",
   );
   assert.equal(
-    delayKind(artemisPackage.artemis("artemis://127.0.0.1", { scheduler: false })),
+    delayKind(artemis("artemis://127.0.0.1", { scheduler: false })),
     "none",
   );
-  const failover = pulsarPackage.pulsar("ws://127.0.0.1", { subscriptionType: "Failover" });
+  const failover = pulsar("ws://127.0.0.1", { subscriptionType: "Failover" });
   assert.equal(failover.capabilities.order, "key");
-  const fifo = sqsPackage.sqs("sqs://eu-central-1", { fifo: true });
+  const fifo = sqs("sqs://eu-central-1", { fifo: true });
   assert.equal(fifo.capabilities.order, "key");
-  const withSessions = serviceBusPackage.serviceBus("sb://a:b@127.0.0.1", { sessions: true });
+  const withSessions = serviceBus("sb://a:b@127.0.0.1", { sessions: true });
   assert.equal(withSessions.capabilities.order, "key");
 
   // Each of these queries conflicts with its option. RabbitMQ would reject `delay=invalid`.
-  const queues = rabbitmqPackage.rabbitmq("amqp://127.0.0.1?delay=invalid", { delay: "queues" });
+  const queues = rabbitmq("amqp://127.0.0.1?delay=invalid", { delay: "queues" });
   assert.equal(delayKind(queues), "native");
-  const tiered = kafkaPackage.kafka("kafka://127.0.0.1?tiers=9000", { retryTiersMs: [500] });
+  const tiered = kafka("kafka://127.0.0.1?tiers=9000", { retryTiersMs: [500] });
   assert.deepEqual(tiered.capabilities.publishDelay, { kind: "tiers", tiersMs: [500] });
-  const unscheduled = artemisPackage.artemis("artemis://127.0.0.1?scheduler=on", {
+  const unscheduled = artemis("artemis://127.0.0.1?scheduler=on", {
     scheduler: false,
   });
   assert.equal(delayKind(unscheduled), "none");
-  const forcedFailover = pulsarPackage.pulsar("ws://127.0.0.1?subscription_type=Shared", {
+  const forcedFailover = pulsar("ws://127.0.0.1?subscription_type=Shared", {
     subscriptionType: "Failover",
   });
   assert.equal(forcedFailover.capabilities.order, "key");
-  const forcedFifo = sqsPackage.sqs("sqs://eu-central-1?fifo=0", { fifo: true });
+  const forcedFifo = sqs("sqs://eu-central-1?fifo=0", { fifo: true });
   assert.equal(forcedFifo.capabilities.order, "key");
-  const forcedSessions = serviceBusPackage.serviceBus("sb://a:b@127.0.0.1?sessions=0", {
+  const forcedSessions = serviceBus("sb://a:b@127.0.0.1?sessions=0", {
     sessions: true,
   });
   assert.equal(forcedSessions.capabilities.order, "key");
 });
 
 test("a factory rejects a second argument that follows options, or that is not an object", () => {
-  const { redis } = redisPackage;
   assert.throws(
     () => redis({ url: "redis://127.0.0.1" }, { layout: "zset" }),
     SECOND_ARGUMENT_ERROR,
@@ -230,16 +214,16 @@ test("withUrlKeys() merges a nested option from the URL with the same option fro
 });
 
 const FACTORIES_WITH_DEFAULT_URL = [
-  artemisPackage.artemis,
-  kafkaPackage.kafka,
-  pulsarPackage.pulsar,
-  rabbitmqPackage.rabbitmq,
-  redisPackage.redis,
-  redisPackage.redisCompanion,
-  sqsPackage.sqs,
+  artemis,
+  kafka,
+  pulsar,
+  rabbitmq,
+  redis,
+  redisCompanion,
+  sqs,
 ];
 const FACTORIES_THAT_NEED_A_URL = [
-  serviceBusPackage.serviceBus,
+  serviceBus,
   serviceBusRest,
   redisHttp,
   sqsFetch,
@@ -264,37 +248,37 @@ for (const factory of FACTORIES_WITH_DEFAULT_URL) {
 const MISTYPED_URLS = [
   {
     mistake: "an '@' and then a '/' in a RabbitMQ password",
-    create: () => rabbitmqPackage.rabbitmq("amqp://shop:x@y/secret@127.0.0.1:5672/shop"),
+    create: () => rabbitmq("amqp://shop:x@y/secret@127.0.0.1:5672/shop"),
     message: /unescaped '\/'/,
   },
   {
     mistake: "RabbitMQ URLs that are joined with ';'",
-    create: () => rabbitmqPackage.rabbitmq("amqp://shop:secret@a//;amqp://shop:secret@b//"),
+    create: () => rabbitmq("amqp://shop:secret@a//;amqp://shop:secret@b//"),
     message: /unescaped '\/'/,
   },
   {
     mistake: "an '@' and then a '/' in a Redis password",
-    create: () => redisPackage.redis("redis://:x@y/secret@127.0.0.1"),
+    create: () => redis("redis://:x@y/secret@127.0.0.1"),
     message: /unescaped '\/'/,
   },
   {
     mistake: "an '@' and then a '?' in a Kafka password",
-    create: () => kafkaPackage.kafka("kafka://shop:x@y?secret@127.0.0.1"),
+    create: () => kafka("kafka://shop:x@y?secret@127.0.0.1"),
     message: /unescaped '\?'/,
   },
   {
     mistake: "an '@', a '?' and an '&' in an Artemis password",
-    create: () => artemisPackage.artemis("artemis://shop:x@y?secret&z@127.0.0.1"),
+    create: () => artemis("artemis://shop:x@y?secret&z@127.0.0.1"),
     message: /unescaped '\?'/,
   },
   {
     mistake: "a Pulsar token after a second '?'",
-    create: () => pulsarPackage.pulsar("ws://127.0.0.1?subscription=mail?token=secret"),
+    create: () => pulsar("ws://127.0.0.1?subscription=mail?token=secret"),
     message: /a second '\?'/,
   },
   {
     mistake: "a Redis password after a second '?'",
-    create: () => redisPackage.redis("redis://127.0.0.1?layout=zset&prefix=a?password=secret"),
+    create: () => redis("redis://127.0.0.1?layout=zset&prefix=a?password=secret"),
     message: /a second '\?'/,
   },
 ];
@@ -312,5 +296,5 @@ for (const { mistake, create, message } of MISTYPED_URLS) {
 
 test("rabbitmq() accepts a list of URLs that each have a query with a password", () => {
   const urls = ["a", "b"].map((host) => `amqps://shop:x&y@${host}?password=z`);
-  assert.equal(rabbitmqPackage.rabbitmq(urls.join()).forTools!.location().host, "a:5671,b:5671");
+  assert.equal(rabbitmq(urls.join()).forTools!.location().host, "a:5671,b:5671");
 });

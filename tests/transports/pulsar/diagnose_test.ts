@@ -8,7 +8,7 @@
  * @level short
  */
 
-import { pulsar, transportFromUrl } from "@bq/pulsar";
+import { pulsar } from "@bq/pulsar";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -21,7 +21,7 @@ test(
   "diagnose() reports a missing topic, a topic that discards messages, and a wrong subscription name",
   withTransports(async (open) => {
     const queue = `q-${crypto.randomUUID()}`;
-    const transport = await open(transportFromUrl(broker().url));
+    const transport = await open(pulsar(broker().url));
     assertFaults(await faultsOf(transport, queue), /^warning subscription: .*does not exist/);
 
     // This publisher creates the topic, but no subscription that would keep the message.
@@ -38,7 +38,7 @@ test(
     assertFaults(await faultsOf(transport, queue));
 
     // This client uses another subscription name, and its clock is a minute ahead.
-    const other = await open(transportFromUrl(`${broker().url}?subscription=other`), 60_000);
+    const other = await open(pulsar(`${broker().url}?subscription=other`), 60_000);
     assertFaults(
       await faultsOf(other, queue),
       MINUTE_AHEAD,

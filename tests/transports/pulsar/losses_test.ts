@@ -11,7 +11,7 @@
 
 import assert from "node:assert/strict";
 import type { Transport } from "@bq/core/transport";
-import { transportFromUrl } from "@bq/pulsar";
+import { pulsar } from "@bq/pulsar";
 import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import {
@@ -61,7 +61,7 @@ async function createNamespace(open: Open, name: string): Promise<Transport> {
     subscription.ok,
     `creating a subscription in '${name}' returned ${subscription.status}`,
   );
-  return await open(transportFromUrl(`${broker().url}?namespace=${name}`));
+  return await open(pulsar(`${broker().url}?namespace=${name}`));
 }
 
 async function setPolicy(namespace: string, policy: string, value: unknown): Promise<void> {

@@ -10,7 +10,7 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
-import { transportFromUrl } from "@bq/artemis";
+import { artemis } from "@bq/artemis";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
 import { test } from "../../../fixtures/harness.ts";
@@ -25,7 +25,7 @@ test(
   "diagnose() reports clock skew and a low delivery limit, and peek() refuses a cursor",
   withTransports(async (open) => {
     const queue = `q-${crypto.randomUUID()}`;
-    const transport = await open(transportFromUrl(broker().url));
+    const transport = await open(artemis(broker().url));
     await transport.publish(queue, [{ body: bytes("waits") }]);
     const queues = await Array.fromAsync(transport.queues!());
     assert.ok(queues.includes(queue), `'${queue}' is not among ${queues}`);
@@ -38,7 +38,7 @@ test(
       broker().port,
       (peer) => peer.manage("broker", "addAddressSettings", queue, settings),
     );
-    const minuteAhead = await open(transportFromUrl(broker().url), 60_000);
+    const minuteAhead = await open(artemis(broker().url), 60_000);
     assertFaults(
       await faultsOf(minuteAhead, queue, 5),
       MINUTE_AHEAD,
@@ -55,7 +55,7 @@ test(
 test(
   "diagnose() says that a message can wait for a busy worker, but not as a fault",
   withTransports(async (open) => {
-    const transport = await open(transportFromUrl(broker().url));
+    const transport = await open(artemis(broker().url));
 
     const findings = await transport.diagnose!({ queues: [], maxAttempts: 3 });
 
@@ -70,7 +70,7 @@ test(
   "a scrape sends eight management requests, whatever the size of the backlog",
   () =>
     withCountingProxy(broker().url, /_AMQ_ResourceName/g, async (url, count) => {
-      const bq = new BabelQueue(transportFromUrl(url));
+      const bq = new BabelQueue(artemis(url));
       const queue = `q-${crypto.randomUUID()}`;
       await bq.publishRaw(`${queue}.dlq`, bytes("dead"));
       // The queue and its dead-letter queue each need one request for the address, and three for

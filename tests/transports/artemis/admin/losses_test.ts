@@ -10,7 +10,7 @@
  */
 
 import assert from "node:assert/strict";
-import { transportFromUrl } from "@bq/artemis";
+import { artemis } from "@bq/artemis";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
@@ -81,7 +81,7 @@ function createQueue(name: string, settings: object): Promise<unknown> {
 test(
   "diagnose() reports each address or queue setting that loses confirmed messages",
   withTransports(async (open) => {
-    const transport = await open(transportFromUrl(broker().url));
+    const transport = await open(artemis(broker().url));
     const faultByQueue = new Map<string, RegExp>();
     for (const [index, { settings, fault }] of ADDRESS_CASES.entries()) {
       await manage("addAddressSettings", `address${index}`, JSON.stringify(settings));
@@ -111,7 +111,7 @@ test(
 test(
   "diagnose() reports a dead-letter queue that the broker will not create, and nothing reaches it",
   withTransports(async (open) => {
-    const transport = await open(transportFromUrl(broker().url));
+    const transport = await open(artemis(broker().url));
     for (const setting of ["autoCreateQueues", "autoCreateAddresses"]) {
       await publishConfirmed(transport, setting, 1);
       assertFaults(
@@ -137,7 +137,7 @@ test(
 test(
   "diagnose() warns of a queue that a reload of broker.xml could delete",
   withTransports(async (open) => {
-    const transport = await open(transportFromUrl(broker().url));
+    const transport = await open(artemis(broker().url));
     for (const setting of ["configDeleteQueues", "configDeleteAddresses"]) {
       await manage("addAddressSettings", setting, JSON.stringify({ [setting]: "FORCE" }));
       await createQueue(setting, { "configuration-managed": true });
@@ -150,13 +150,13 @@ test(
 test(
   "diagnose() reports a non-durable queue, and a restart loses its message",
   withTransports(async (open) => {
-    const beforeRestart = await open(transportFromUrl(broker().url));
+    const beforeRestart = await open(artemis(broker().url));
     await createQueue("transient", { durable: false });
     await publishConfirmed(beforeRestart, "transient", 1);
     await waitForFault(beforeRestart, "transient", /^error queue: .*on restart/m);
     await beforeRestart.close();
     await broker().restart();
-    await waitForLoss(await open(transportFromUrl(broker().url)), "transient", 1);
+    await waitForLoss(await open(artemis(broker().url)), "transient", 1);
   }),
   { ignore },
 );
@@ -164,13 +164,13 @@ test(
 test("diagnose() reports disabled persistence, and a restart loses every message", async () => {
   const ownBroker = await startArtemis({ persistent: false });
   await withTransports(async (open) => {
-    const beforeRestart = await open(transportFromUrl(ownBroker.url));
+    const beforeRestart = await open(artemis(ownBroker.url));
     await publishConfirmed(beforeRestart, "orders", 2);
     assert.equal((await beforeRestart.size!("orders")).ready, 2);
     await waitForFault(beforeRestart, "orders", /^error persistence: .*only in memory/m);
     await beforeRestart.close();
     await ownBroker.restart();
-    await waitForLoss(await open(transportFromUrl(ownBroker.url)), "orders", 1);
+    await waitForLoss(await open(artemis(ownBroker.url)), "orders", 1);
   })().finally(() => ownBroker.stop());
 }, { ignore, timeoutMs: 300_000 });
 
@@ -185,7 +185,7 @@ test(
         ownBroker.port,
         (peer) => peer.manage("broker", "addAddressSettings", "q", settings),
       );
-      const transport = await open(transportFromUrl(ownBroker.url));
+      const transport = await open(artemis(ownBroker.url));
       await waitForFault(transport, "q", /^error queue: .*set disk-full-policy/m);
       // The broker checks its disk usage only periodically, so repeat until it drops the messages.
       await eventually(async () => {

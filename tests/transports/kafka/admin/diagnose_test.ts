@@ -9,7 +9,7 @@
  */
 
 import assert from "node:assert/strict";
-import { createTopics, transportFromUrl } from "@bq/kafka";
+import { createTopics, kafka } from "@bq/kafka";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { test } from "../../../fixtures/harness.ts";
@@ -24,7 +24,7 @@ test(
     const prefix = `p${crypto.randomUUID()}.`;
     const { url } = broker();
     await createTopics({ url, prefix, retryTiersMs: [60_000] }, ["orders"], { partitions: 2 });
-    const openWith = (query: string) => open(transportFromUrl(`${url}?prefix=${prefix}${query}`));
+    const openWith = (query: string) => open(kafka(`${url}?prefix=${prefix}${query}`));
 
     // This transport is configured with the one tier that exists.
     const transport = await openWith("&tiers=60000");

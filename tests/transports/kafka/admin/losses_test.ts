@@ -9,7 +9,7 @@
  */
 
 import assert from "node:assert/strict";
-import { transportFromUrl } from "@bq/kafka";
+import { kafka } from "@bq/kafka";
 import kafkajs from "kafkajs";
 import {
   absentKafka,
@@ -92,8 +92,8 @@ const RETENTION_CASES: readonly {
 test(
   "retention by time or size deletes unread records, and diagnose() warns for each kind of topic",
   withTransports(async (open) => {
-    const transport = await open(transportFromUrl(broker().url));
-    const tiered = await open(transportFromUrl(`${broker().url}?tiers=60000`));
+    const transport = await open(kafka(broker().url));
+    const tiered = await open(kafka(`${broker().url}?tiers=60000`));
     for (const { topic, settings } of RETENTION_CASES) {
       await createTopic(topic, settings);
       await publishConfirmed(transport, topic, 10);
@@ -114,7 +114,7 @@ test(
 test(
   "compaction deletes a key's earlier messages, and diagnose() reports an error",
   withTransports(async (open) => {
-    const transport = await open(transportFromUrl(broker().url));
+    const transport = await open(kafka(broker().url));
     await createTopic("compact", { "cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0" });
     await publishConfirmed(transport, "compact", 10, { key: "same" });
     await eventually(async () => (await Array.fromAsync(transport.peek!("compact"))).length < 10, {
@@ -128,7 +128,7 @@ test(
 test(
   "diagnose() warns of unclean elections, and size() with 'gaps' lists the counts it cannot know",
   withTransports(async (open) => {
-    const transport = await open(transportFromUrl(broker().url));
+    const transport = await open(kafka(broker().url));
     assert.equal((await transport.size!("unclean", { gaps: true })).missing, true);
 
     await createTopic("unclean", { "unclean.leader.election.enable": "true" });
@@ -174,7 +174,7 @@ test("an unclean election deletes the records that only the old leader had", asy
     const topics = [{ topic: "elected", replicaAssignment, configEntries }];
     await eventually(() => admin.createTopics({ waitForLeaders: false, topics }).then(() => true));
     await waitForInSyncReplicas(2, 3);
-    const transport = await open(transportFromUrl(trio.url));
+    const transport = await open(kafka(trio.url));
     await waitForFault(transport, "elected", /^warning topics: .*can lose confirmed records/m);
     // The first `size()` creates Kafka's offsets topic, which needs all three nodes.
     await eventually(async () => (await transport.size!("elected")).ready === 0);

@@ -7,7 +7,7 @@
  * @level short
  */
 
-import { transportFromUrl } from "@bq/rabbitmq";
+import { rabbitmq } from "@bq/rabbitmq";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { test } from "../../../fixtures/harness.ts";
@@ -26,7 +26,7 @@ test(
       const queue = admin.queue();
 
       // A missing queue is only a warning if the transport would declare it.
-      const quorum = await open(transportFromUrl(`${url}?queue_type=quorum`));
+      const quorum = await open(rabbitmq(`${url}?queue_type=quorum`));
       assertFaults(
         await faultsOf(quorum, queue),
         /^warning queue: .*not exist yet/,
@@ -34,11 +34,11 @@ test(
       );
 
       // The queues are still missing, which is an error for a transport that never declares them.
-      const passive = await open(transportFromUrl(`${url}?queues=passive`));
+      const passive = await open(rabbitmq(`${url}?queues=passive`));
       assertFaults(await faultsOf(passive, queue), /^error queue: /, /^error deadLetterQueue: /);
 
       // The publish declares the queue, but nobody consumes from it.
-      const plain = await open(transportFromUrl(url));
+      const plain = await open(rabbitmq(url));
       await plain.publish(queue, [{ body: bytes("waits") }]);
       assertFaults(
         await faultsOf(plain, queue),

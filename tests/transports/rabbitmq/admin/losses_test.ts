@@ -15,7 +15,7 @@ import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { stats } from "@bq/core/operations";
 import type { Transport } from "@bq/core/transport";
-import { rabbitmq, transportFromUrl } from "@bq/rabbitmq";
+import { rabbitmq } from "@bq/rabbitmq";
 import { delayArguments } from "../../../../transports/rabbitmq/publishing/delays.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
@@ -37,7 +37,7 @@ const broker = brokerOfFile(
   () => startRabbitmq({ management: true, conf: ["collect_statistics_interval = 500"] }),
 );
 const transportWithApi = (): Transport =>
-  transportFromUrl(`${broker().url}?management_url=${broker().managementUrl}`);
+  rabbitmq(`${broker().url}?management_url=${broker().managementUrl}`);
 
 /** Puts `value` at a path of the management API. Without a value, it deletes the resource. */
 async function putOrDelete(path: string, value?: object): Promise<void> {

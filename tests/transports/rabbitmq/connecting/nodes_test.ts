@@ -11,7 +11,7 @@
 
 import assert from "node:assert/strict";
 import type { ConnectionError } from "@bq/core";
-import { transportFromUrl } from "@bq/rabbitmq";
+import { rabbitmq } from "@bq/rabbitmq";
 import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import {
   absentRabbitmq,
@@ -144,10 +144,10 @@ it(
 );
 
 it(
-  "transportFromUrl() accepts a list of nodes, and skips a node that is down",
+  "a URL may have a list of nodes, and skips a node that is down",
   async ({ queue }, nodes, url) => {
     nodes[0]!.refuse();
-    const transport = transportFromUrl(`${url}/%2F?queue_type=quorum`);
+    const transport = rabbitmq(`${url}/%2F?queue_type=quorum`);
     await transport.open(START_AT_FIRST_NODE);
     const size = await transport.size!(queue).finally(() => transport.close());
     assert.deepEqual(size, { ready: 0, delayed: 0, inFlight: 0 });

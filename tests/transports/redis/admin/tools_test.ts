@@ -14,7 +14,7 @@ import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import type { Peeked, Transport } from "@bq/core/transport";
 import { stats, whyEmpty } from "@bq/core/operations";
-import { redis, transportFromUrl } from "@bq/redis";
+import { redis } from "@bq/redis";
 import { SAMPLE_BODY } from "../../../contract/vectors.ts";
 import {
   absentRedis,
@@ -59,9 +59,9 @@ const queueNames = async (transport: Transport): Promise<string[]> =>
 testOnEmptyServer(
   "queues() lists the queues in its own layout and prefix, and ignores other programs' keys",
   async (server, url, open) => {
-    const legacy = await open(transportFromUrl(url));
-    const zset = await open(transportFromUrl(`${url}?layout=zset&prefix=s[1]:`));
-    const prefixed = await open(transportFromUrl(`${url}?keyPrefix=app:`));
+    const legacy = await open(redis(url));
+    const zset = await open(redis(`${url}?layout=zset&prefix=s[1]:`));
+    const prefixed = await open(redis(`${url}?keyPrefix=app:`));
     await legacy.publish("framed", [{ body: bytes(SAMPLE_BODY), headers: { tenant: "7" } }]);
     await legacy.publish("orders.dlq", [{ body: bytes("poison") }]);
     await server.call("RPUSH", "busy:processing", SAMPLE_BODY);

@@ -12,7 +12,7 @@
 
 import assert from "node:assert/strict";
 import { inspect } from "node:util";
-import { redis, type RedisOptions, transportFromUrl } from "@bq/redis";
+import { redis, type RedisOptions } from "@bq/redis";
 import { Cluster, Redis } from "ioredis";
 import { absentRedis, aroundFile } from "../../../fixtures/brokers/mod.ts";
 import {
@@ -257,7 +257,7 @@ testOnNodes(
 
     // An invalid use of `minReplicas` throws when the transport is created.
     assert.throws(() => redis({ minReplicas: -1 }), { code: "invalid_option" });
-    assert.throws(() => transportFromUrl("redis://localhost?min_replicas=x"), /minReplicas/);
+    assert.throws(() => redis("redis://localhost?min_replicas=x"), /minReplicas/);
     const client = { call: () => Promise.resolve(null) };
     assert.throws(() => redis({ client, minReplicas: 1 }), /'client' and 'minReplicas'/);
   },

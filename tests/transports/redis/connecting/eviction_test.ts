@@ -8,8 +8,9 @@
 import assert from "node:assert/strict";
 import { memory } from "@bq/core";
 import { companionAdmin } from "@bq/core/companion";
-import { redis, redisCompanion, transportFromUrl } from "@bq/redis";
+import { redis, redisCompanion } from "@bq/redis";
 import { Redis } from "ioredis";
+import { transportOf } from "../../../../cli/setup/brokers.ts";
 import {
   absentRedis,
   brokerOfFile,
@@ -104,7 +105,7 @@ evictionTest(
     const transports = [
       redis(url, { allowEviction: true }),
       redis(`${url}?allow_eviction=1`),
-      transportFromUrl(url),
+      await transportOf(url),
     ];
     for (const transport of transports) {
       await fixture.clientOn(transport, { companion: true }).bq.publish(URN, {}, DELAYED);

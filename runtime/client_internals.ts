@@ -11,7 +11,7 @@ import { checkRetryOptions } from "./api/options.ts";
 import { retryDelayMs } from "./api/retry.ts";
 import { summarizeQueues } from "./api/summary.ts";
 import type { ClientParts } from "./client_parts.ts";
-import { deadLetterQueueOf } from "./delivery/decide.ts";
+import { deadLetterQueueOf } from "./delivery/dead_letters.ts";
 import type { Registration } from "./registration.ts";
 
 /** Creates the value of a client's `internals`. */

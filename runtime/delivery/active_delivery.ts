@@ -37,7 +37,7 @@
 
 import type { KeyCheck } from "../../internal/util/clear_keys.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
-import type { Outcome } from "./decide.ts";
+import type { Outcome } from "./decision.ts";
 import type { EventSubject } from "../api/events.ts";
 import { type Examination, type MessageFacts, UNREAD } from "./examine.ts";
 import type { HandlerRoute } from "../api/router.ts";

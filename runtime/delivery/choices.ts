@@ -15,6 +15,10 @@ import type { CrashCountSource } from "../isolation/verdict.ts";
 
 /** How a worker behaves on one broker. */
 export interface Choices {
+  /** True if the broker counts each requeue as a delivery, as SQS and Service Bus do. */
+  readonly countsRequeues: boolean;
+  /** True if requeued messages regain their position only when their consumer closes (Pulsar). */
+  readonly requeuesOnClose: boolean;
   /** How to pause. Kafka only stops polling, because leaving the group would cause a rebalance. */
   readonly pause: "unsubscribe" | "stopPolling";
   /**
@@ -42,10 +46,10 @@ export interface Choices {
   readonly maxDependencyWaitMs: number;
   /**
    * What happens to an unordered message after an HTTP 429, or after it failed as a circuit
-   * breaker's trial run. It is kept in the worker if the broker counts requeues. On Pulsar it is
-   * deferred, because a requeued message would not be redelivered until its consumer closes.
+   * breaker's trial run, unless `countsRequeues` keeps it in the worker. On Pulsar it is deferred,
+   * because a requeued message would not be redelivered until its consumer closes.
    */
-  readonly turnedAway: "keep" | "requeue" | "defer";
+  readonly turnedAway: "requeue" | "defer";
   /**
    * Where a message waits for a rate limit: in the worker (`keep`), or at the broker with or
    * without a delay. If the broker counts every delivery, it goes back at most once (`delayOnce`).
@@ -81,11 +85,13 @@ export function choicesOf(policy: SettlementPolicy): Choices {
   const requeuesInPlace = policy.returnsInPlace === true;
   const countsRequeues = policy.returnCounts === true;
   const staysSubscribed = policy.staysWhenPaused === true;
-  const requeuesOnClose = policy.shutdown === "leave";
+  const leavesUnsettled = policy.shutdown === "leave";
   const canDelay = policy.retryDelay.kind === "native";
   return {
+    countsRequeues,
+    requeuesOnClose: requeuesInPlace && leavesUnsettled,
     pause: staysSubscribed ? "stopPolling" : "unsubscribe",
-    resubscribe: !requeuesInPlace ? "atOnce" : requeuesOnClose ? "afterClose" : "afterRequeues",
+    resubscribe: !requeuesInPlace ? "atOnce" : leavesUnsettled ? "afterClose" : "afterRequeues",
     requeueAwaitsReceives: requeuesInPlace && !staysSubscribed,
     maxPrefetch: policy.maxLookAhead ?? 0,
     refillFraction: countsRequeues ? 1 : 1 / 4,
@@ -95,7 +101,7 @@ export function choicesOf(policy: SettlementPolicy): Choices {
     // never wait for a dependency. `||` drops it, because their other waits are bounded elsewhere.
     maxWaitMs: policy.maxHoldMs || Infinity,
     maxDependencyWaitMs: policy.maxHoldMs ?? Infinity,
-    turnedAway: countsRequeues ? "keep" : requeuesOnClose ? "defer" : "requeue",
+    turnedAway: leavesUnsettled ? "defer" : "requeue",
     rateLimited: countsRequeues
       ? (canDelay ? "delayOnce" : "keep")
       : canDelay

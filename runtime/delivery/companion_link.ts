@@ -32,7 +32,7 @@ import type { Companion, ResolvedOptions } from "../api/options.ts";
 import type { RateLimitStore } from "../api/rate_limit_store.ts";
 import type { ConsumeResult, WorkerOptions } from "../api/run_options.ts";
 import type { ActiveDelivery } from "./active_delivery.ts";
-import type { Decision, Outcome } from "./decide.ts";
+import type { Decision, Outcome } from "./decision.ts";
 
 /** What a companion needs from its client. */
 export interface CompanionHost {

@@ -1,18 +1,7 @@
 /**
  * Turns the _outcome_ of a delivery (what happened) into a _settlement_ (what the broker is told).
  * It is a pure function of the outcome, the user's options, and the _policy_ that describes the
- * broker.
- *
- * The settlements are:
- *
- * - `ack`: remove the message.
- * - `retry`: deliver it again, with a given attempt count and delay.
- * - `release`: requeue it unchanged for any consumer, after a delay.
- * - `return`: give it back with no delay at the broker and, if possible, no attempt used. Near a
- *   broker's delivery limit, the transport replaces one marked `unstarted` with a fresh copy.
- * - `leave`: make no call, so that the broker redelivers it in its own time.
- * - `deadLetter`: publish it to our dead-letter queue, then acknowledge it.
- * - `deadLetterNatively`: have the broker move it to the broker's own dead-letter queue.
+ * broker. `decision.ts` defines these inputs, and lists the settlements.
  *
  * A `Pace` says where a delay is spent: at the broker, or in the worker before it settles (a
  * _local_ delay). Kafka has _tiers_ instead, retry topics with fixed delays. A client may also have
@@ -27,7 +16,6 @@
  */
 
 import { clampAttempts } from "../../core/attempts.ts";
-import { isBlank } from "../../core/blank.ts";
 import { deadLetterBlock } from "../../core/dead_letter.ts";
 import { describeVersion } from "../../core/version_gate.ts";
 import { poisonBlock, poisonRecord } from "../../core/poison.ts";
@@ -36,8 +24,7 @@ import { type Edit, reemit } from "../../core/splice.ts";
 import { codeOf, describeCauses, formatStackFrames, orUndefined } from "../../core/thrown.ts";
 import type { OffRoute, RetryDelay, SettlementPolicy } from "../../transports/kit/policy.ts";
 import { isDelayRefusal } from "../../transports/kit/rules.ts";
-import type { DeadLetterReason, Settlement } from "../../transports/kit/transport.ts";
-import type { Backoff, UnknownUrnStrategy } from "../api/options.ts";
+import type { Settlement } from "../../transports/kit/transport.ts";
 import {
   backoffPace,
   delayMethodOf,
@@ -46,137 +33,24 @@ import {
   retryDelayMs,
   retryPace,
 } from "../api/retry.ts";
+import {
+  originalQueue,
+  toDeadLetterQueue,
+  toNativeDeadLetterQueue,
+  writesDeadLetters,
+} from "./dead_letters.ts";
+import type {
+  DecideOptions,
+  Decision,
+  DecisionInput,
+  FailedWrite,
+  Outcome,
+  RefusedDelay,
+  Subject,
+} from "./decision.ts";
 
-/** The delivery to settle, with the time and the random number that the decision may use. */
-export interface Subject {
-  /** The queue that the message was received from. */
-  readonly queue: string;
-  /** The body, byte for byte. */
-  readonly body: Uint8Array;
-  /** The envelope's `meta.queue`, if the body is readable. */
-  readonly metaQueue?: string | null | undefined;
-  /** The queue that the broker's own routing delivered the message to, if that is known. */
-  readonly routedTo?: string | undefined;
-  /**
-   * True if the body is laid out exactly as this library writes it. A retry copy or a dead letter
-   * then needs no second scan of `data`.
-   */
-  readonly canonical?: boolean | undefined;
-  /** The number of earlier deliveries, from the body's `attempts` and the broker's own count. */
-  readonly reconciled: number;
-  /**
-   * True if requeueing would use one of the last deliveries that the broker allows, and the message
-   * is not ordered.
-   */
-  readonly isNearLimit?: boolean | undefined;
-  /**
-   * True if the message is a republished copy, made because the original was near the broker's
-   * delivery limit. To requeue it, the transport publishes another copy.
-   */
-  readonly isCopy?: boolean | undefined;
-  /** The current time, in Unix milliseconds. */
-  readonly nowMs: number;
-  /** A number of at least 0 and below 1, for jitter. */
-  readonly random: number;
-}
-
-/** The outcome of the work on a delivery. */
-export type Outcome =
-  /** The handler returned. */
-  | { readonly kind: "handled" }
-  /** The handler threw or timed out. `NonRetriableError` and `RetryAfterError` are obeyed. */
-  | { readonly kind: "failed"; readonly error: unknown }
-  /**
-   * The handler threw a `DeferError`: the message is requeued, without using an attempt if the
-   * broker allows that.
-   */
-  | { readonly kind: "deferred"; readonly error: unknown }
-  /** No handler ran, because the message crashed a worker while it was running alone. */
-  | { readonly kind: "neverSettled"; readonly error: Error }
-  /** The body is readable, but its URN has no handler. */
-  | { readonly kind: "unknown_urn"; readonly error: Error }
-  /** The body cannot be read, has no identity, or has another version. */
-  | { readonly kind: "poison"; readonly cause: string }
-  /** The broker's metadata has another schema version, so the body was not read. */
-  | { readonly kind: "gated"; readonly version: unknown }
-  /**
-   * The write of an earlier settlement failed. Without `failed`, the write is not repeated. With
-   * `refused`, only its delay was at fault.
-   */
-  | { readonly kind: "writeFailed"; readonly failed?: FailedWrite; readonly refused?: RefusedDelay }
-  /** The worker is stopping, or the message arrived after the stop was requested. */
-  | { readonly kind: "shutdown"; readonly unstarted?: true }
-  /** The queue is paused. With an `error`, the handler of this message has asked for the pause. */
-  | { readonly kind: "paused"; readonly unstarted?: true; readonly error?: unknown }
-  /** The worker has prefetched more messages than it can start soon. */
-  | { readonly kind: "surplus"; readonly unstarted?: true };
-
-/** A write that failed. */
-export interface FailedWrite {
-  /** The settlement that needed the write, such as a dead letter. */
-  readonly settlement: Settlement;
-  /** The number of times that the write has failed, including this time. */
-  readonly failures: number;
-  /** Time since the first failure, in milliseconds. */
-  readonly forMs: number;
-  /** True if the message keeps crashing workers. A copy would lose the evidence of that. */
-  readonly crashesWorkers?: boolean;
-}
-
-/** A retry or a release whose delay the broker has refused. */
-export interface RefusedDelay {
-  readonly settlement: Extract<Settlement, { kind: "retry" | "release" }>;
-  /** The kind of outcome that led to the settlement. */
-  readonly cause: Outcome["kind"];
-  /** The handler's error, unless the worker has dropped it during an earlier wait. */
-  readonly error: unknown;
-}
-
-/**
- * The resolved options that a decision reads. A handler's own `maxAttempts` and `retry` override
- * the client's.
- */
-export interface DecideOptions {
-  /** The strategy for an unknown URN. Undefined means `fail`. */
-  readonly onUnknownUrn?: UnknownUrnStrategy | undefined;
-  /** Maximum number of attempts, including the first. It is at least 1. */
-  readonly maxAttempts: number;
-  /** True when dead-lettering is on. */
-  readonly deadLetter: boolean;
-  /**
-   * A name turns dead-lettering on and null turns it off. Undefined derives the name from the
-   * queue.
-   */
-  readonly deadLetterQueue?: string | null | undefined;
-  /** Replaces the broker's default suffix when the name is derived. */
-  readonly deadLetterSuffix?: string | undefined;
-  /** Adds the stack trace of an error to its dead letter. */
-  readonly deadLetterStack?: boolean | undefined;
-  /** The backoff, and the maximum local delay. */
-  readonly retry: Backoff;
-  /** Delay of an unknown URN's release, in milliseconds. */
-  readonly unknownUrnReleaseDelayMs: number;
-}
-
-/** How and when a delivery is settled. */
-export interface Decision {
-  /** What the transport tells the broker. */
-  readonly settlement: Settlement;
-  /** Milliseconds to wait in the worker before settling, with the lease extended. 0 for none. */
-  readonly localDelayMs: number;
-  /** The requested delay. Set only if the broker's or the worker's limit has shortened it. */
-  readonly requestedMs?: number;
-  /** True if the local delay is the default backoff, which the user has not asked for. */
-  readonly isDefaultWait?: true;
-  /** True for a retry that the broker is not told of: the worker runs the next attempt itself. */
-  readonly isInPlace?: true;
-}
-
-/** A retry or a release whose delay is provided by a timer in the companion. */
-export type TimedSettlement = Settlement & {
-  /** The fallback if the timer cannot be stored: a decision that needs only the broker. */
-  readonly instead?: Decision;
-};
+/** Maximum length of a dead letter's `error`, which may quote a whole response. */
+const MAX_ERROR_LENGTH = 65_536;
 
 /** Acknowledges a message: the decision for every handled message, and for a drop. */
 export const ACK: Decision = /* @__PURE__ */ Object.freeze({
@@ -594,79 +468,10 @@ function decisionWithPace(settlement: Settlement, { delayMs: _, ...localPace }: 
   return { settlement, ...localPace };
 }
 
-/** Maximum length of a dead letter's `error`, which may quote a whole response. */
-const MAX_ERROR_LENGTH = 65_536;
-
-/** Maximum length of a native dead letter's description, in UTF-16 units. Contract: A15. */
-const MAX_DESCRIPTION_LENGTH = 4096;
-
-/** Everything that a decision is made from. */
-export interface DecisionInput {
-  readonly subject: Subject;
-  readonly policy: SettlementPolicy;
-  readonly options: DecideOptions;
-}
-
-/**
- * Returns true if dead-lettering is on. A named `deadLetterQueue`, `deadLetter: true` or the
- * strategy "dead_letter" turns it on, but `deadLetterQueue: null` overrides them. Contract: G30.
- */
-export function writesDeadLetters(
-  { options }: {
-    readonly options: Pick<DecideOptions, "deadLetter" | "deadLetterQueue" | "onUnknownUrn">;
-  },
-): boolean {
-  if (options.deadLetterQueue === null) return false;
-  return options.deadLetterQueue !== undefined || options.deadLetter ||
-    options.onUnknownUrn === "dead_letter";
-}
-
 /**
  * Returns the body with a new `attempts` and, for a dead letter, `dead_letter`. The rest is kept,
  * except that the field alias `urn` becomes `job` and forbidden fields are dropped. Contract: C56.
  */
-export function editedBody({ subject }: DecisionInput, edit: Omit<Edit, "canonical">): Uint8Array {
+function editedBody({ subject }: DecisionInput, edit: Omit<Edit, "canonical">): Uint8Array {
   return reemit(subject.body, { ...edit, canonical: subject.canonical === true });
-}
-
-/** Returns the decision to publish `bytes` to our dead-letter queue. */
-export function toDeadLetterQueue(
-  input: DecisionInput,
-  reason: DeadLetterReason,
-  bytes: Uint8Array,
-): Decision {
-  const queue = deadLetterQueueOf(input.subject.queue, input.policy, input.options);
-  return { settlement: { kind: "deadLetter", record: bytes, queue, reason }, localDelayMs: 0 };
-}
-
-/** Returns the configured dead-letter queue, or else derives one from `queue`. Contract: G34. */
-export function deadLetterQueueOf(
-  queue: string,
-  policy: SettlementPolicy,
-  options: Pick<DecideOptions, "deadLetterQueue" | "deadLetterSuffix">,
-): string {
-  return options.deadLetterQueue ?? policy.deadLetterQueue(queue, options.deadLetterSuffix);
-}
-
-/** Has the broker dead-letter a message, with a reason for the operator. Contract: A14, A15. */
-export function toNativeDeadLetterQueue(reason: string, description: string | null): Decision {
-  if (description === null) {
-    return { settlement: { kind: "deadLetterNatively", reason }, localDelayMs: 0 };
-  }
-  // Truncating may split a surrogate pair.
-  const truncated = description.slice(0, MAX_DESCRIPTION_LENGTH).toWellFormed();
-  return {
-    settlement: { kind: "deadLetterNatively", reason, description: truncated },
-    localDelayMs: 0,
-  };
-}
-
-/** Chooses `original_queue` for the dead letter of a readable message. Contract: C109, G35. */
-export function originalQueue({ subject, policy }: DecisionInput): string {
-  const { metaQueue, routedTo } = subject;
-  // After a fan-out, `meta.queue` may name another service's queue.
-  if (routedTo !== undefined) return routedTo;
-  const queueSource = policy.originalQueueOf?.(subject.queue) ?? policy.originalQueue;
-  if (queueSource === "received" || typeof metaQueue !== "string") return subject.queue;
-  return isBlank(metaQueue) ? subject.queue : metaQueue;
 }

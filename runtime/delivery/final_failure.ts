@@ -15,7 +15,8 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery, FinalFailure } from "./active_delivery.ts";
-import { isFinalFailure, type Outcome } from "./decide.ts";
+import { isFinalFailure } from "./decide.ts";
+import type { Outcome } from "./decision.ts";
 import type { DeliveryEnvironment } from "./environment.ts";
 import { createContext } from "./handler.ts";
 import { readForHandler } from "./long_integers.ts";

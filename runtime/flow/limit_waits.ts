@@ -140,8 +140,8 @@ export class LimitWaits {
    */
   #mayHaveCrashed({ delivery: { body, counting: { floor } }, message }: ActiveDelivery): boolean {
     const { choices, options } = this.#env;
-    // `floor` is the broker's count. `turnedAway` is "keep" where each requeue adds to that count.
-    if (!floor || choices.turnedAway !== "keep") return false;
+    // `floor` is the broker's count.
+    if (!floor || !choices.countsRequeues) return false;
     const isPastAttempts = floor >= (message.maxAttempts ?? options.maxAttempts);
     return isPastAttempts || (projectionOf(body)?.attempts ?? 0) > 0;
   }

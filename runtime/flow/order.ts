@@ -47,8 +47,7 @@ export class Order {
 
   /** True if requeueing a message that has run would cost it its position or an attempt. */
   requeueHarms(active: ActiveDelivery): boolean {
-    // `turnedAway` is "keep" for the brokers that count each requeue as a delivery.
-    return this.isOrdered(active) || this.#env.choices.turnedAway === "keep";
+    return this.isOrdered(active) || this.#env.choices.countsRequeues;
   }
 
   /**

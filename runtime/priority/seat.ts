@@ -55,6 +55,8 @@ export interface SeatOwner {
   backlog(): Backlog;
   window(): Window;
   busySlots(): number;
+  /** The slots that the queue's own cap leaves. */
+  ownSlots(): number;
   prefetch(): Pick<Prefetch, "count" | "meanRunMs">;
   /** True while a delivery waits for a failed dependency. */
   isBackingOff(): boolean;
@@ -122,15 +124,10 @@ export class Seat {
     return free;
   }
 
-  /** The slots that the queue's own cap leaves. */
-  get #ownSlots(): number {
-    return this.#env.flow.concurrency - this.#owner.busySlots() - this.#env.tally.withSlot.count;
-  }
-
   /** The number of slots that this queue could use now. */
   get #claim(): number {
     const owner = this.#owner;
-    const ownSlots = this.#ownSlots;
+    const ownSlots = owner.ownSlots();
     if (ownSlots <= 0 || !owner.gate.mayStart) return 0;
     const { readyRuns } = owner.backlog();
     return Math.min(ownSlots, readyRuns + (this.#mayHaveBacklog ? owner.window().slotsToFill : 0));
@@ -159,9 +156,11 @@ export class Seat {
   /** True if the next message to start ignores the order. */
   get #isRecovering(): boolean {
     const backlog = this.#owner.backlog();
-    if (backlog.readyRuns === 0 || this.#ownSlots <= 0 || !this.#owner.gate.mayStart) return false;
+    if (backlog.readyRuns === 0 || this.#owner.ownSlots() <= 0 || !this.#owner.gate.mayStart) {
+      return false;
+    }
     // On SQS and Service Bus, a requeue would use up a delivery, so a held message runs next.
-    const isOverdue = this.#env.choices.atStop === "run" &&
+    const isOverdue = this.#env.choices.countsRequeues &&
       this.#env.clock.elapsed() - backlog.readySinceMs >= MAX_HELD_MS;
     return isOverdue || backlog.nextIsRecovery || this.#owner.gate.probing;
   }
@@ -259,7 +258,7 @@ export class Seat {
   /** True if the queue's own cap leaves a slot, but the other queues do not. */
   get isHeldBack(): boolean {
     const isBehindClaims = this.#claimsAhead > 0 && this.#startable <= 0;
-    return this.#ownSlots > 0 && (this.freeSlots <= 0 || isBehindClaims);
+    return this.#owner.ownSlots() > 0 && (this.freeSlots <= 0 || isBehindClaims);
   }
 
   /** True if the worker should requeue what it holds and unsubscribe, until it has room again. */
@@ -308,7 +307,7 @@ export class Seat {
       this.#rateClaim.refused(waitMs, this.#owner.prefetch().meanRunMs ?? 0);
     }
     // A pause cannot be taken back, so a mere guess of a backlog is not enough for one.
-    const hasWork = this.#holdsMessages || this.#ownSlots <= 0;
+    const hasWork = this.#holdsMessages || this.#owner.ownSlots() <= 0;
     if (hasWork && this.#keepsRateLimit) this.#rateClaim.pauseOtherWorkers();
   }
 

@@ -7,15 +7,10 @@
 
 import { markOfCopy } from "../../transports/kit/delivery_limit_copies.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
-import { needsLocalDelay } from "../../transports/kit/rules.ts";
+import { refusalOf } from "../../transports/kit/refusal_kinds.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
-import {
-  ACK,
-  decide,
-  type Decision,
-  type Outcome,
-  type TimedSettlement,
-} from "../delivery/decide.ts";
+import { ACK, decide } from "../delivery/decide.ts";
+import type { Decision, Outcome, TimedSettlement } from "../delivery/decision.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import { optionsFor } from "../delivery/examine.ts";
 import type { PendingSettlement } from "./settle_batch.ts";
@@ -87,7 +82,7 @@ export function decideFallback(
 ): Decision | undefined {
   // Only a copy planned by the companion has `instead`.
   const { instead } = settlement as TimedSettlement;
-  if (instead || !("delayMs" in settlement) || !needsLocalDelay(writeError)) return instead;
+  if (instead || !("delayMs" in settlement) || refusalOf(writeError) !== "noDelay") return instead;
   const error = active.outcome?.kind === "failed" ? active.outcome.error : undefined;
   const refused = { settlement, cause, error };
   return decideDelivery(active, { kind: "writeFailed", refused }, env);

@@ -12,7 +12,7 @@ import { asError, orUndefined } from "../../core/thrown.ts";
 import { describeVersion, gatedRoute } from "../../core/version_gate.ts";
 import { withLogHint } from "../api/log_hint.ts";
 import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
-import type { Outcome } from "../delivery/decide.ts";
+import type { Outcome } from "../delivery/decision.ts";
 import type { ConsumeResult } from "../api/run_options.ts";
 import type { BabelQueueEvent, DropReason, EventSubject, WarningCode } from "../api/events.ts";
 import type { ExaminationWarning } from "../delivery/examine.ts";

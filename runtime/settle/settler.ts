@@ -27,12 +27,13 @@
  */
 
 import { asError, codeOf } from "../../core/thrown.ts";
-import { isFullError, isPrecaution, isTooLargeError } from "../../transports/kit/rules.ts";
+import { refusalOf } from "../../transports/kit/refusal_kinds.ts";
+import { isFullError, isTooLargeError } from "../../transports/kit/rules.ts";
 import type { Deadline } from "../../internal/util/deadlines.ts";
 import { callAsPromise } from "../../internal/util/timeouts.ts";
 import type { Settlement, SettleResult } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
-import type { Decision } from "../delivery/decide.ts";
+import type { Decision } from "../delivery/decision.ts";
 import { notifyFailureListener } from "../delivery/final_failure.ts";
 import { BlockedWrites } from "./blocked_writes.ts";
 import { decideDelivery, decideFallback } from "./decide_delivery.ts";
@@ -479,7 +480,7 @@ export class Settler implements SettleListener {
   #recoverFromFailedWrite(pending: PendingSettlement, error: unknown, fallback?: Decision): void {
     const { active, settlement, cause } = pending;
     // A transport may decline a write as a precaution, when it expects the queue to fill up.
-    const wasAttempted = !isPrecaution(error);
+    const wasAttempted = refusalOf(error) !== "nearlyFull";
     if (fallback === undefined && wasAttempted) this.#reporter.writeFailed(active, error);
     if (active.lost || active.state === "gone") {
       this.#owner.leave(active);

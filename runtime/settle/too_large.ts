@@ -10,7 +10,8 @@
 import { messageOf } from "../../core/thrown.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import type { Delivery, Settlement } from "../../transports/kit/transport.ts";
-import { deadLetterQueueOf, type DecideOptions } from "../delivery/decide.ts";
+import { deadLetterQueueOf } from "../delivery/dead_letters.ts";
+import type { DecideOptions } from "../delivery/decision.ts";
 
 /**
  * Returns the settlement that replaces one whose write was too large.

@@ -24,7 +24,7 @@ import { asError, codeOf, isInstanceOf, messageOf } from "../../core/thrown.ts";
 import type { Deadline } from "../../internal/util/deadlines.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { ClaimedError } from "../delivery/claimed_error.ts";
-import type { Outcome } from "../delivery/decide.ts";
+import type { Outcome } from "../delivery/decision.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import { LimitedError } from "../delivery/limited_error.ts";
 import { MAX_DEPENDENCY_WAIT_MS } from "../delivery/mode.ts";
@@ -127,9 +127,9 @@ export class Reruns {
     const { order } = this.#parts;
     if (!this.#mayWaitWithoutSlot(active)) return false;
     // A deferral does harm if it breaks an order, or if the broker counts it as a delivery, as SQS
-    // and Service Bus do (`turnedAway` is "keep"). On Kafka (`isAlwaysOrdered`) the order is given up,
-    // because a wait would block a whole partition.
-    const deferralHarms = choices.turnedAway === "keep" ||
+    // and Service Bus do. On Kafka (`isAlwaysOrdered`) the order is given up, because a wait
+    // would block a whole partition.
+    const deferralHarms = choices.countsRequeues ||
       (order.retryReorders(active) && !choices.isAlwaysOrdered);
     // An ordered delivery holds up later ones, so defer it once the owner is known to be alive.
     if (!deferralHarms && order.isOrdered(active) && this.#isClaimOwnerAlive(active, error)) {

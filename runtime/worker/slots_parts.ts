@@ -6,7 +6,7 @@
  */
 
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
-import type { Outcome } from "../delivery/decide.ts";
+import type { Outcome } from "../delivery/decision.ts";
 import type { Backlog } from "../flow/backlog.ts";
 import type { Gate } from "../flow/gate.ts";
 import type { Order } from "../flow/order.ts";

@@ -7,7 +7,7 @@
 
 import { orUndefined } from "../../core/thrown.ts";
 import type { SubscribeOptions } from "../../transports/kit/transport.ts";
-import { deadLetterQueueOf, writesDeadLetters } from "../delivery/decide.ts";
+import { deadLetterQueueOf, writesDeadLetters } from "../delivery/dead_letters.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /**

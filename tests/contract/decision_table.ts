@@ -29,12 +29,8 @@
 import assert from "node:assert/strict";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { NonRetriableError, UnknownUrnError } from "../../core/errors.ts";
-import {
-  decide,
-  type DecideOptions,
-  type Outcome,
-  type Subject,
-} from "../../runtime/delivery/decide.ts";
+import { decide } from "../../runtime/delivery/decide.ts";
+import type { DecideOptions, Outcome, Subject } from "../../runtime/delivery/decision.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import { test } from "../fixtures/harness.ts";
 import {

@@ -8,7 +8,7 @@
  */
 
 import { bytes, text } from "../fixtures/bytes.ts";
-import type { DecideOptions, Decision, Outcome, Subject } from "../../runtime/delivery/decide.ts";
+import type { DecideOptions, Decision, Outcome, Subject } from "../../runtime/delivery/decision.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import { artemisPolicy } from "../../transports/artemis/policy.ts";
 import { serviceBusPolicy } from "../../transports/azure-service-bus/policy.ts";

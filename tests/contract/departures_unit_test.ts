@@ -12,7 +12,8 @@
 import assert from "node:assert/strict";
 import { DeferError, UnknownUrnError } from "../../core/errors.ts";
 import { type BabelQueueOptions, resolveOptions } from "../../runtime/api/options.ts";
-import { decide, type Decision, type Outcome } from "../../runtime/delivery/decide.ts";
+import { decide } from "../../runtime/delivery/decide.ts";
+import type { Decision, Outcome } from "../../runtime/delivery/decision.ts";
 import { modeOf } from "../../runtime/delivery/mode.ts";
 import { withWorkerDefaults } from "../../runtime/delivery/worker_defaults.ts";
 import type { WorkerOptions } from "../../runtime/api/run_options.ts";

@@ -16,13 +16,8 @@ import { pulsarCounting } from "../../transports/pulsar/message.ts";
 import { sqsCounting } from "../../transports/sqs/message.ts";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { NonRetriableError } from "../../core/errors.ts";
-import {
-  decide,
-  type DecideOptions,
-  type Decision,
-  type Outcome,
-  type Subject,
-} from "../../runtime/delivery/decide.ts";
+import { decide } from "../../runtime/delivery/decide.ts";
+import type { DecideOptions, Decision, Outcome, Subject } from "../../runtime/delivery/decision.ts";
 import { test } from "../fixtures/harness.ts";
 import {
   blockOf,

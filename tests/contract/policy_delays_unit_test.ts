@@ -15,12 +15,8 @@
 
 import assert from "node:assert/strict";
 import { NonRetriableError, RetryAfterError, UnknownUrnError } from "../../core/errors.ts";
-import {
-  decide,
-  type DecideOptions,
-  type Decision,
-  type Outcome,
-} from "../../runtime/delivery/decide.ts";
+import { decide } from "../../runtime/delivery/decide.ts";
+import type { DecideOptions, Decision, Outcome } from "../../runtime/delivery/decision.ts";
 import { retryDelayMs } from "../../runtime/api/retry.ts";
 import { test } from "../fixtures/harness.ts";
 import {

@@ -10,7 +10,8 @@
  */
 
 import assert from "node:assert/strict";
-import { decide, type DecideOptions, type Outcome } from "../../runtime/delivery/decide.ts";
+import { decide } from "../../runtime/delivery/decide.ts";
+import type { DecideOptions, Outcome } from "../../runtime/delivery/decision.ts";
 import { test } from "../fixtures/harness.ts";
 import { blockOf, optionsWith, POLICIES, subjectWith } from "./decisions.ts";
 

@@ -16,12 +16,8 @@ import fc from "fast-check";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { MAX_ATTEMPTS } from "../../core/attempts.ts";
 import { NonRetriableError, RetryAfterError, UnknownUrnError } from "../../core/errors.ts";
-import {
-  decide,
-  type DecideOptions,
-  type Outcome,
-  type Subject,
-} from "../../runtime/delivery/decide.ts";
+import { decide } from "../../runtime/delivery/decide.ts";
+import type { DecideOptions, Outcome, Subject } from "../../runtime/delivery/decision.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import { test } from "../fixtures/harness.ts";
 import { blockOf, openEnvelope, POLICIES } from "./decisions.ts";

@@ -10,12 +10,8 @@ import { reconcile } from "../../core/attempts.ts";
 import { pulsarCounting } from "../../transports/pulsar/message.ts";
 import { bytes } from "../fixtures/bytes.ts";
 import { UnknownUrnError } from "../../core/errors.ts";
-import {
-  decide,
-  type DecideOptions,
-  type Outcome,
-  type Subject,
-} from "../../runtime/delivery/decide.ts";
+import { decide } from "../../runtime/delivery/decide.ts";
+import type { DecideOptions, Outcome, Subject } from "../../runtime/delivery/decision.ts";
 import type { UnknownUrnStrategy } from "../../runtime/api/options.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import { blockOf, openEnvelope, optionsWith, POLICIES } from "./decisions.ts";

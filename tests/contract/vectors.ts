@@ -8,12 +8,8 @@
 import assert from "node:assert/strict";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { poisonBlock, poisonRecord } from "../../core/poison.ts";
-import {
-  decide,
-  type DecideOptions,
-  type Outcome,
-  type Subject,
-} from "../../runtime/delivery/decide.ts";
+import { decide } from "../../runtime/delivery/decide.ts";
+import type { DecideOptions, Outcome, Subject } from "../../runtime/delivery/decision.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
 import { NOW_MS, optionsWith, POLICIES } from "./decisions.ts";
 

@@ -13,7 +13,7 @@
 import { RetryAfterError } from "../../core/errors.ts";
 import type { RetryOptions } from "../../runtime/api/options.ts";
 import type { ActiveDelivery } from "../../runtime/delivery/active_delivery.ts";
-import type { Outcome } from "../../runtime/delivery/decide.ts";
+import type { Outcome } from "../../runtime/delivery/decision.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
 import type { Delivered } from "./delivered.ts";
 import type { Process } from "./process.ts";

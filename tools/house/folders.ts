@@ -141,6 +141,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "connection/transport_argument.ts",
     "delivery/companion_link.ts",
     "delivery/decide.ts",
+    "delivery/decision.ts",
     "delivery/lease.ts",
     "delivery/long_integers.ts",
     "delivery/outage.ts",

@@ -19,7 +19,7 @@
  */
 
 import { brokerWaitMs } from "../../../runtime/api/retry.ts";
-import type { Decision } from "../../../runtime/delivery/decide.ts";
+import type { Decision } from "../../../runtime/delivery/decision.ts";
 import type { SettlementPolicy } from "../../../transports/kit/policy.ts";
 import type { PublishDelay } from "../../../transports/kit/transport.ts";
 

@@ -21,7 +21,7 @@ import { withTimeout } from "../../../internal/util/timeouts.ts";
 import { brokerWaitMs } from "../../../runtime/api/retry.ts";
 import { ClaimedError } from "../../../runtime/delivery/claimed_error.ts";
 import type { CompanionHost, CompanionLink } from "../../../runtime/delivery/companion_link.ts";
-import type { Decision, Outcome, TimedSettlement } from "../../../runtime/delivery/decide.ts";
+import type { Decision, Outcome, TimedSettlement } from "../../../runtime/delivery/decision.ts";
 import { LimitedError } from "../../../runtime/delivery/limited_error.ts";
 import type { CompanionSupport } from "../../../transports/kit/companion_support.ts";
 import type { SettlementPolicy } from "../../../transports/kit/policy.ts";

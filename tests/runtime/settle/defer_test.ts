@@ -14,12 +14,8 @@ import assert from "node:assert/strict";
 import { inspect } from "node:util";
 import { BabelQueueError, DeferError } from "@bq/core";
 import { text } from "../../fixtures/bytes.ts";
-import {
-  decide,
-  type DecideOptions,
-  type Decision,
-  thrownOutcome,
-} from "../../../runtime/delivery/decide.ts";
+import { decide, thrownOutcome } from "../../../runtime/delivery/decide.ts";
+import type { DecideOptions, Decision } from "../../../runtime/delivery/decision.ts";
 import { optionsWith, POLICIES, subjectWith } from "../../contract/decisions.ts";
 import { test } from "../../fixtures/harness.ts";
 import { advanceUntilSettled, NO_COUNTS, URN, withClient } from "../../fixtures/client.ts";

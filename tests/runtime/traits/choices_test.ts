@@ -19,6 +19,8 @@ const MINUTE_MS = 60_000;
 
 /** The choices for a broker that can delay messages, and on which a requeue is harmless. */
 const BASELINE: Choices = {
+  countsRequeues: false,
+  requeuesOnClose: false,
   pause: "unsubscribe",
   resubscribe: "afterRequeues",
   requeueAwaitsReceives: true,
@@ -43,13 +45,13 @@ const BASELINE: Choices = {
 
 /** What differs on a broker that counts a requeue as a delivery. */
 const EACH_DELIVERY_COUNTS: Partial<Choices> = {
+  countsRequeues: true,
   resubscribe: "atOnce",
   requeueAwaitsReceives: false,
   maxPrefetch: 10,
   refillFraction: 1,
   excessPrefetch: "run",
   atStop: "run",
-  turnedAway: "keep",
   retryKeepsOrder: true,
   isolation: "requeueSuspects",
 };
@@ -78,6 +80,7 @@ const BROKERS = [
     broker: "Pulsar",
     policy: PULSAR.policy,
     differences: {
+      requeuesOnClose: true,
       resubscribe: "afterClose",
       turnedAway: "defer",
       crashCountSource: "beside",

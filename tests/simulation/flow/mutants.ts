@@ -50,8 +50,8 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
   },
   {
     name: "keeps what waits beyond the broker's timeout",
-    file: "runtime/worker/worker.ts",
-    symbol: "Worker.#shedExcessMessages",
+    file: "runtime/worker/excess_messages.ts",
+    symbol: "shedExcessMessages",
     text: `nowMs - waitingSinceMs >=`,
     instead: `-1 >=`,
     seed: 96,

@@ -157,7 +157,7 @@ export function checkIdleWorker(
     if (state !== "paused") rules.reportViolation("health tells a pause", state);
     // On Pulsar no message can be requeued while an ordered handler runs, so the worker keeps its
     // consumer until that handler finishes.
-    const mustStayOpen = choicesOf(plan.policy).resubscribe === "afterClose" && concurrency > 1 &&
+    const mustStayOpen = choicesOf(plan.policy).requeuesOnClose && concurrency > 1 &&
       active.some((entry) =>
         entry.delivery.orderingUnit !== undefined && entry.mayBeAtWork(time.nowMs - TIMER_SLACK_MS)
       );

@@ -9,8 +9,8 @@
  * @module
  */
 
-import { type Fault, messageOf, notChecked } from "@bq/core/transport";
-import type { Admin } from "../clients/admin_api.ts";
+import { type Fault, messageOf, notChecked, rethrow } from "@bq/core/transport";
+import type { Admin, BacklogQuotas } from "../clients/admin_api.ts";
 import { isShared, type PulsarSubscriptionType } from "../policy.ts";
 import type { Topic } from "../connecting/topics.ts";
 
@@ -38,7 +38,7 @@ export class Policies {
   async deletionFaults(topic: Topic): Promise<Fault[]> {
     type InactivePolicy = { deleteWhileInactive: boolean; inactiveTopicDeleteMode: string };
     const [retentionFaults, inactivePolicy, expiryFaults] = await Promise.all([
-      this.#admin.retentionFaults(topic, /* isStrict */ true),
+      this.#checkRetention(topic, /* isStrict */ true),
       this.#admin.policy<InactivePolicy>(topic, "inactiveTopicPolicies"),
       this.#checkSubscriptionExpiry(topic),
     ]);
@@ -62,7 +62,7 @@ export class Policies {
   /** Finds the faults that a worker warns about. Policies that cannot be read are skipped. */
   async workerFaults(topic: Topic, type: PulsarSubscriptionType): Promise<Fault[]> {
     const faults = await Promise.all([
-      this.#admin.retentionFaults(topic),
+      this.#checkRetention(topic),
       this.#checkSubscriptionExpiry(topic).catch(() => []),
       isShared(type) ? this.#checkDelayedDelivery(topic).catch(() => []) : [],
     ]);
@@ -106,6 +106,44 @@ export class Policies {
           cure: `raise the broker's ${MAX_RANGES_SETTING}`,
         }),
     );
+  }
+
+  /**
+   * Finds the policies that let the broker drop messages. A policy that cannot be read is skipped,
+   * or throws if `isStrict` is true.
+   */
+  async #checkRetention(topic: Topic, isStrict: boolean = false): Promise<readonly Fault[]> {
+    const readPolicy = <T>(policy: string): Promise<T | undefined> =>
+      this.#admin.policy<T>(topic, policy).catch(isStrict ? rethrow : () => undefined);
+    const [ttlSeconds = 0, quotas = {}, compactionThreshold = 0] = await Promise.all([
+      readPolicy<number>("messageTTL"),
+      readPolicy<BacklogQuotas>("backlogQuotaMap"),
+      readPolicy<number>("compactionThreshold"),
+    ]);
+    const evictsBacklog = Object.values(quotas).some(({ policy, limitSize, limitTime }) =>
+      policy === "consumer_backlog_eviction" && Math.max(limitSize, limitTime) >= 0
+    );
+    const warning = (message: string, cure: string): Fault => ({ level: "warning", message, cure });
+    return [
+      ttlSeconds > 0 &&
+      warning(
+        `the broker drops messages from '${topic.name}' after they have waited ${ttlSeconds} s ` +
+          "(message TTL)",
+        "set the topic's message TTL to 0",
+      ),
+      evictsBacklog &&
+      warning(
+        `the broker drops the oldest messages from '${topic.name}' when the backlog quota is ` +
+          "reached",
+        "set the backlog quota's policy to producer_exception",
+      ),
+      compactionThreshold > 0 && warning(
+        `'${topic.name}' is compacted, and a retry is republished with its original key, so ` +
+          "readers of the compacted view see the retry instead of any newer message with that " +
+          "key. The worker itself still reads every message",
+        "set the topic's compaction threshold to 0",
+      ),
+    ].filter((fault) => fault !== false);
   }
 
   async #checkDelayedDelivery(topic: Topic): Promise<Fault[]> {

@@ -92,7 +92,10 @@ export interface SubscriptionStats {
  * Keyed by quota type: `message_age` limits the backlog's age, and the other type its size. At the
  * limit, `policy` evicts the oldest messages, rejects publishes, or makes them wait.
  */
-type BacklogQuotas = Record<string, { policy: string; limitSize: number; limitTime: number }>;
+export type BacklogQuotas = Record<
+  string,
+  { policy: string; limitSize: number; limitTime: number }
+>;
 
 /** Queries the admin API. Methods throw `unsupported` if the broker refuses the request. */
 export class Admin {
@@ -428,44 +431,6 @@ export class Admin {
     } catch (error) {
       throw toAdminError(action, error);
     }
-  }
-
-  /**
-   * Finds the policies that let the broker drop messages. A policy that cannot be read is skipped,
-   * or throws if `isStrict` is true.
-   */
-  async retentionFaults(topic: Topic, isStrict: boolean = false): Promise<readonly Fault[]> {
-    const readPolicy = <T>(policy: string): Promise<T | undefined> =>
-      isStrict ? this.policy<T>(topic, policy) : this.#tryPolicy<T>(topic, policy);
-    const [ttlSeconds = 0, quotas = {}, compactionThreshold = 0] = await Promise.all([
-      readPolicy<number>("messageTTL"),
-      readPolicy<BacklogQuotas>("backlogQuotaMap"),
-      readPolicy<number>("compactionThreshold"),
-    ]);
-    const evictsBacklog = Object.values(quotas).some(({ policy, limitSize, limitTime }) =>
-      policy === "consumer_backlog_eviction" && Math.max(limitSize, limitTime) >= 0
-    );
-    const warning = (message: string, cure: string): Fault => ({ level: "warning", message, cure });
-    return [
-      ttlSeconds > 0 &&
-      warning(
-        `the broker drops messages from '${topic.name}' after they have waited ${ttlSeconds} s ` +
-          "(message TTL)",
-        "set the topic's message TTL to 0",
-      ),
-      evictsBacklog &&
-      warning(
-        `the broker drops the oldest messages from '${topic.name}' when the backlog quota is ` +
-          "reached",
-        "set the backlog quota's policy to producer_exception",
-      ),
-      compactionThreshold > 0 && warning(
-        `'${topic.name}' is compacted, and a retry is republished with its original key, so ` +
-          "readers of the compacted view see the retry instead of any newer message with that " +
-          "key. The worker itself still reads every message",
-        "set the topic's compaction threshold to 0",
-      ),
-    ].filter((fault) => fault !== false);
   }
 
   /** Returns the effective policy: the topic's, else the namespace's, else the broker's, if any. */

@@ -91,7 +91,7 @@ const FLIPS: readonly Flip[] = [
   },
   {
     name: "Redis: keeps a message through any number of 429s",
-    wrong: { turnedAway: "keep" },
+    wrong: { countsRequeues: true },
     test: "traits/limits",
   },
   {

@@ -406,7 +406,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   },
   {
     name: "SQS: names its dead-letter queue as other brokers do",
-    file: "runtime/delivery/decide.ts",
+    file: "runtime/delivery/dead_letters.ts",
     symbol: "deadLetterQueueOf",
     text: `policy.deadLetterQueue(queue, options.deadLetterSuffix)`,
     instead: `queue + (options.deadLetterSuffix ?? ".dlq")`,
@@ -414,7 +414,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   },
   {
     name: "Kafka: takes the original queue from the body",
-    file: "runtime/delivery/decide.ts",
+    file: "runtime/delivery/dead_letters.ts",
     symbol: "originalQueue",
     text: `?? policy.originalQueue`,
     instead: `?? "meta" as typeof policy.originalQueue`,
@@ -422,7 +422,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   },
   {
     name: "Artemis: takes the original queue of address::queue from the body",
-    file: "runtime/delivery/decide.ts",
+    file: "runtime/delivery/dead_letters.ts",
     symbol: "originalQueue",
     text: `policy.originalQueueOf?.(subject.queue) ??`,
     instead: ``,
@@ -430,7 +430,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   },
   {
     name: "RabbitMQ: takes the original queue of a routed message from the body",
-    file: "runtime/delivery/decide.ts",
+    file: "runtime/delivery/dead_letters.ts",
     symbol: "originalQueue",
     text: `routedTo !== undefined`,
     instead: `routedTo !== undefined && false`,
@@ -438,7 +438,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   },
   {
     name: "never takes the original queue from the body",
-    file: "runtime/delivery/decide.ts",
+    file: "runtime/delivery/dead_letters.ts",
     symbol: "originalQueue",
     text: `?? policy.originalQueue`,
     instead: `?? "received" as typeof policy.originalQueue`,

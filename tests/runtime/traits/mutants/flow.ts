@@ -80,7 +80,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
     name: "SQS: resets the delivery count of a message that may have crashed its worker",
     file: "runtime/flow/limit_waits.ts",
     symbol: "LimitWaits.#mayHaveCrashed",
-    text: `choices.turnedAway !== "keep"`,
+    text: `!choices.countsRequeues`,
     instead: `true`,
     killedBy: "tests/runtime/traits/limits_test.ts",
   },

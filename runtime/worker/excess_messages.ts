@@ -1,0 +1,66 @@
+/**
+ * Finds the messages that have waited in a worker for too long, and should go back to the broker:
+ * because it would soon time them out, or because another worker could run them sooner.
+ *
+ * @module
+ */
+
+import type { WorkerParts } from "./worker_parts.ts";
+import type { Step } from "./worker_state.ts";
+
+/** A prefetched message that has waited this long for a handler slot counts as excess prefetch. */
+export const MAX_PREFETCH_WAIT_MS = 250;
+
+/** Returns the requeue to begin if messages have waited too long, or else lowers an unused limit. */
+export function shedExcessMessages(parts: WorkerParts): Step | undefined {
+  const { env, receivers, manager } = parts;
+  const receiver = receivers.current;
+  const nowMs = env.clock.elapsed();
+  if (receivers.isReceiving) receivers.lastSeenReceivingAtMs = nowMs;
+  // A broker such as RabbitMQ sends messages unasked, and the transport buffers them where the
+  // worker cannot see them. They may have been there ever since a receive was last open.
+  // `isResizable` is true only for such a broker, because no other has a prefetch limit to resize.
+  const bufferedSinceMs = receiver?.isResizable ? receivers.lastSeenReceivingAtMs : Infinity;
+  const waitingSinceMs = Math.min(manager.load().waitingSinceMs, bufferedSinceMs);
+  const isNearBrokerTimeout = nowMs - waitingSinceMs >= env.choices.maxWaitMs;
+  const excessCount = checkExcessPrefetch(parts, nowMs);
+  if (isNearBrokerTimeout) return "beginFullRequeue";
+  if (excessCount > 0 || mustYieldMessages(parts)) {
+    // Prefetch would take the same messages straight back. So it stays off until one handler has
+    // finished for each message that is requeued.
+    manager.prefetch.suspendForRuns(excessCount);
+    return "beginSurplusRequeue";
+  }
+  if (receiver?.isResizable) receiver.shrink(receivers.windowSize(), nowMs);
+  return undefined;
+}
+
+/** True if other queues have long held this one back, so that other workers should have it. */
+function mustYieldMessages({ env, receivers, manager, seat }: WorkerParts): boolean {
+  const holdsAny = receivers.current !== undefined || manager.backlog.size > 0;
+  return seat?.mustLetGo === true && holdsAny &&
+    env.choices.excessPrefetch === "requeue" &&
+    !manager.pinsSubscription();
+}
+
+/**
+ * Prefetch is sized by the recent speed of the handlers. When they slow down, messages sit here
+ * that another worker could run.
+ *
+ * @returns The number of waiting deliveries if they should be requeued for that reason, else 0.
+ */
+function checkExcessPrefetch({ env, gate, manager, seat }: WorkerParts, nowMs: number): number {
+  const { prefetch, backlog, waitingCount: waiting, window } = manager;
+  const { awaitingSlot } = backlog;
+  const isShortOfSlots = awaitingSlot.length > window.maxAwaitingSlot && gate.mayStart &&
+    !backlog.permits?.isTotalFull && !seat?.isHeldBack;
+  const hasExcess = isShortOfSlots &&
+    nowMs - awaitingSlot[0]!.arrivedAtMs >= MAX_PREFETCH_WAIT_MS;
+  // The frequent checks can end once excess is found, or when nothing waits for a slot.
+  if (hasExcess || awaitingSlot.length === 0) prefetch.resetWasUsed();
+
+  const isFixedByUser = env.options.prefetch !== undefined;
+  const mayRequeue = env.choices.excessPrefetch === "requeue" && !isFixedByUser;
+  // A requeue is useless while a handler keeps a Pulsar consumer open.
+  return hasExcess && mayRequeue && !manager.pinsSubscription() ? waiting : 0;
+}

@@ -41,7 +41,7 @@ import {
   resolveRelayOptions,
 } from "./relay_options.ts";
 import { createRelayStop, type RelayStop } from "./relay_stop.ts";
-import { refusesAll } from "./rows.ts";
+import { refusalOf } from "../transports/kit/refusal_kinds.ts";
 import type { LeasingOutboxStore, OutboxStore } from "./store.ts";
 import { SharedTimer } from "./shared_timer.ts";
 import { type KeepWaiting, type RelayStore, timedStore } from "./timed_store.ts";
@@ -551,10 +551,10 @@ function takePublishedRows({ published, token }: Outcome): PublishedRow[] {
 function isFatal(error: Error): boolean {
   const { code, fatal } = error as { code?: unknown; fatal?: unknown };
   // `fatal` alone is not enough, because a database client may set it for a connection that later
-  // recovers. `refusesAll` means that an HTTP broker rejects every request, for example because a
-  // token has expired. The relay waits that out like an outage.
+  // recovers. The relay also waits while an HTTP broker rejects every request, for example because
+  // a token has expired.
   return code === "closed" || code === "invalid_option" ||
-    (code === "connection" && fatal === true && !refusesAll(error));
+    (code === "connection" && fatal === true && refusalOf(error) !== "outage");
 }
 
 /** Prevents an unhandled rejection; the caller awaits the promise later. */

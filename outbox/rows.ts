@@ -9,6 +9,7 @@ import { asError, orUndefined } from "../core/thrown.ts";
 import { sqlCodeOf } from "../internal/util/sql_errors.ts";
 import { encodeUtf8 } from "../core/text.ts";
 import type { EncodedMessage } from "../runtime/api/internals.ts";
+import { causesOf, ownRefusalOf, refusalOf } from "../transports/kit/refusal_kinds.ts";
 import { isFullError } from "../transports/kit/rules.ts";
 import type { OutboxRecord } from "./store.ts";
 
@@ -49,8 +50,6 @@ export function orderingUnitOf(
 const NON_RETRYABLE_CODES: readonly string[] = ["unsupported", "invalid_option"];
 /** Error codes that mean that the broker was not reached. */
 const OUTAGE_CODES: readonly string[] = ["connection", "closed"];
-/** Maximum number of errors to inspect in a chain of `cause`s. */
-const MAX_CAUSES = 10;
 
 /**
  * - `final`: the row can never be published.
@@ -62,10 +61,11 @@ export type FailureKind = "final" | "refused" | "later" | "outage";
 
 /** Classifies a failed publish. `isConnected` is whether the broker's connection is still up. */
 export function classifyFailure(error: unknown, isConnected: boolean): FailureKind {
-  if (!isConnected || refusesAll(error)) return "outage";
-  for (const cause of errorChain(error)) {
+  if (!isConnected || refusalOf(error) === "outage") return "outage";
+  if (isFullError(error)) return "later";
+  for (const cause of causesOf(error)) {
     // This comes before the code, because a `connection` error may concern only one queue.
-    if (refusesForNow(cause)) return "later";
+    if (ownRefusalOf(cause) === "later") return "later";
     const code: unknown = sqlCodeOf(cause);
     // Despite its code, a fatal `connection` error here means that the broker is up but rejects
     // this publish, for example because the queue is missing. Other queues may work.
@@ -74,33 +74,6 @@ export function classifyFailure(error: unknown, isConnected: boolean): FailureKi
     if (typeof code === "string" && NON_RETRYABLE_CODES.includes(code)) return "final";
   }
   return "refused";
-}
-
-/**
- * Returns true if a transport has flagged a refusal as temporary. Only the outbox reads the flag
- * `refusesForNow`, whereas `markFull` also makes a worker keep its retries.
- */
-function refusesForNow(error: unknown): boolean {
-  return orUndefined(() => Object(error).refusesForNow === true || isFullError(error)) === true;
-}
-
-/**
- * Returns true if the broker would refuse every row although the client is connected, for example
- * because an HTTP token has expired or RabbitMQ has an alarm. A transport flags such an error by
- * setting `refusesAll` on its cause.
- */
-export function refusesAll(error: unknown): boolean {
-  return errorChain(error).some((cause) => orUndefined(() => Object(cause).refusesAll) === true);
-}
-
-/** Returns an error and its causes, the outermost first. */
-function errorChain(error: unknown): unknown[] {
-  const causes: unknown[] = [];
-  for (let current = error; current !== undefined && causes.length < MAX_CAUSES;) {
-    causes.push(current);
-    current = orUndefined(() => (current as { cause?: unknown }).cause);
-  }
-  return causes;
 }
 
 /** Formats an error for storage in its row: name and message, without a stack. Contract: C226. */

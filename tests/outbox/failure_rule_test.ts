@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { BabelQueue, BabelQueueError, ConnectionError, memory } from "@bq/core";
 import { Outbox, OutboxRelay, sqliteStore } from "@bq/core/outbox";
 import { recorder } from "@bq/core/testing";
-import { markFull, type PublishOutcome, PublishWindow } from "@bq/core/transport";
+import { markFull, markRefusal, type PublishOutcome, PublishWindow } from "@bq/core/transport";
 import { classifyFailure } from "../../outbox/rows.ts";
 import { text } from "../fixtures/bytes.ts";
 import { openSqlite } from "../fixtures/databases.ts";
@@ -18,7 +18,7 @@ import { test } from "../fixtures/harness.ts";
 import { URN } from "./fixture.ts";
 
 const QUEUE_FULL = markFull(new Error("full"));
-const TEMPORARY_REFUSAL = Object.assign(new ConnectionError("no link"), { refusesForNow: true });
+const TEMPORARY_REFUSAL = markRefusal(new ConnectionError("no link"), "later");
 
 /** Writes a row for each note, and flushes a relay with `maxAttempts: 2` three times. */
 async function flushThreeTimes(notes: readonly string[], answer: (note: string) => PublishOutcome) {
@@ -67,18 +67,23 @@ const CASES: { what: string; error: Error; note?: string; relay: keyof typeof RE
   { what: "a lost connection", error: new ConnectionError("lost"), relay: "waits" },
   {
     what: "a full broker that refuses all rows",
-    error: Object.assign(new Error("alarm", { cause: QUEUE_FULL }), { refusesAll: true }),
+    error: markRefusal(new Error("alarm", { cause: QUEUE_FULL }), "outage"),
     relay: "waits",
   },
   {
-    what: "a connection error with refusesForNow",
+    what: "a connection error that is a temporary refusal",
     error: TEMPORARY_REFUSAL,
     relay: "keeps retrying",
   },
   {
-    what: "a cause with refusesForNow",
+    what: "a cause that is a temporary refusal",
     error: new Error("failed", { cause: TEMPORARY_REFUSAL }),
     relay: "keeps retrying",
+  },
+  {
+    what: "a lost connection after a temporary refusal",
+    error: new ConnectionError("lost", { cause: TEMPORARY_REFUSAL }),
+    relay: "waits",
   },
   {
     what: "a connection error caused by a full queue",

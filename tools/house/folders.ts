@@ -157,6 +157,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "tool_support.ts",
     "delivery_limit_copies.ts",
     "policy.ts",
+    "refusal_kinds.ts",
     "rules.ts",
     "settle_each.ts",
     "transport.ts",

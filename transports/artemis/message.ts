@@ -92,6 +92,8 @@ export interface MessageOptions {
   readonly expires?: boolean;
   /** The value for `bq_attempts`, if the count in the body does not apply. */
   readonly attempts?: number;
+  /** True if a verbatim copy keeps the broker's record of why it moved the original. */
+  readonly keepsMoveCause?: boolean;
 }
 
 /**
@@ -108,7 +110,7 @@ export function toMessage(
   outgoing: Outgoing,
   nowMs: number,
   received?: Pick<Received, "message" | "typed">,
-  { expires = true, attempts }: MessageOptions = {},
+  { expires = true, attempts, keepsMoveCause = false }: MessageOptions = {},
 ): AmqpOutgoing {
   const { body, canonical, delayMs = 0, verbatim, timer } = outgoing;
   const isDelayed = delayMs > 0;
@@ -127,10 +129,7 @@ export function toMessage(
   const original = received?.message;
   const typed = received?.typed;
   if (verbatim && original !== undefined && typed !== undefined) {
-    // If a tool is putting the message back where it was, the broker's record of why it moved the
-    // message there is still true, so keep that record.
-    const isPutBack = outgoing.native !== undefined || outgoing.from?.original !== undefined;
-    const metadata = verbatimMetadata(original, verbatimParts(typed, isPutBack), headers);
+    const metadata = verbatimMetadata(original, verbatimParts(typed, keepsMoveCause), headers);
     return withoutBinaryMarkers(
       { ...inheritedFields(original, typed, expires), ...metadata, body: bodySection },
       original,

@@ -23,6 +23,7 @@ import {
   failedOutcome,
   isBytes,
   markFull,
+  markRefusal,
   messageOf,
   type PendingPublish,
   type PublishOutcome,
@@ -292,10 +293,9 @@ export class Publisher {
     );
     this.#connection.endSession(attachment.session);
     const failure = this.#connection.failure(this.#operation, error);
-    // `refusesForNow` tells an outbox relay that other queues may work, and this one may later. A
-    // missing permission is left out: it becomes fatal only if it recurs within a minute, so a row
-    // with a longer backoff would never be parked.
-    if (!failure.fatal && !isRefusal(failure)) Object.assign(failure, { refusesForNow: true });
+    // A missing permission is not marked: it becomes fatal only if it recurs within a minute, so an
+    // outbox row with a longer backoff would never be parked.
+    if (!failure.fatal && !isRefusal(failure)) markRefusal(failure, "later");
     // When an entry ends unconfirmed, the `PublishWindow` fails the later, unsent entries with an
     // error of its own. So end the waiting entries first, with the broker's error.
     this.#failWaiting(failure);

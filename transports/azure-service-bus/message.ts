@@ -119,7 +119,7 @@ function chooseMessageId(
   projection: Projection | null,
   target: PublishTarget,
 ): string {
-  const id = writeIdOf(outgoing, projection?.messageId ?? "") ?? "";
+  const id = writeIdOf(target.queue, outgoing, projection?.messageId ?? "") ?? "";
   return id !== "" && id.length <= MAX_ID_LENGTH ? id : toBase64Text(target.context.bytes(18));
 }
 

@@ -18,6 +18,7 @@ import {
   type BatchLimits,
   failedOutcome,
   firstOf,
+  markRefusal,
   type PendingPublish,
   type PublishOutcome,
   reconnectDelayMs,
@@ -49,8 +50,6 @@ const MAX_BATCH_MESSAGES = 100;
 /** Maximum number of unconfirmed transfers, and therefore of groups in one round. */
 const MAX_TRANSFERS_PER_ROUND = 64;
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
-/** On an error, tells an outbox relay not to give up on the message. */
-const REFUSES_FOR_NOW = { refusesForNow: true } as const;
 
 /** Allows one `send` call at a time per entity, with at most a full round of messages. */
 export const ROUND_LIMITS: BatchLimits = {
@@ -127,7 +126,7 @@ export class Publisher {
       } catch (cause) {
         const error = connectionError(this.#operation, cause);
         this.retryCause = error;
-        if (isTemporaryRefusal(cause)) Object.assign(error, REFUSES_FOR_NOW);
+        if (isTemporaryRefusal(cause)) markRefusal(error, "later");
         if (error.fatal || classifyError(cause) === "refused") {
           return waiting.forEach(({ end }) => end({ status: "failed", error }));
         }
@@ -222,7 +221,7 @@ export class Publisher {
 
   #onTransferFailed(link: SenderLink, transfer: readonly PendingMessage[], cause: unknown): void {
     const kind = classifyError(cause);
-    if (isTemporaryRefusal(cause)) Object.assign(cause as Error, REFUSES_FOR_NOW);
+    if (isTemporaryRefusal(cause)) markRefusal(cause, "later");
     // When a link is detached, the service may or may not have stored its pending transfers.
     const isUncertain = link.lifetime.signal.aborted || kind === "timeout" || kind === "unknown";
     // One message can fail a whole batch: as an invalid operation (`notAllowed`), or because of its

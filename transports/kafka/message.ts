@@ -22,12 +22,14 @@ import {
   type Delivery,
   type HeaderCarrier,
   isBytes,
+  isRepublished,
   NO_HEADERS,
   type Original,
   type Outgoing,
   outgoingHeaders,
   type Projection,
   projectionOf,
+  type Purpose,
   readCount,
   recordHeaders,
   type Settlement,
@@ -77,6 +79,7 @@ export function buildPublishRecord(
   message: Outgoing,
   source: SourceRecord | undefined,
   context: RecordContext,
+  purpose: Purpose = "new",
 ): OutgoingRecord {
   const { topic, nowMs } = context;
   const key = chooseKey(message, source);
@@ -141,7 +144,7 @@ export function buildPublishRecord(
     const headersWithCopyFor = [...headers, [HEADER.copyFor, inheritedCopyFor] as const];
     return { topic, value: message.body, key, headers: headersWithCopyFor, timestampMs: nowMs };
   }
-  const createdAtMs = message.from === undefined ? projection?.createdAtMs : null;
+  const createdAtMs = isRepublished(purpose) ? null : projection?.createdAtMs;
   return { topic, value: message.body, key, headers, timestampMs: timeOrNow(createdAtMs, nowMs) };
 }
 
@@ -240,8 +243,8 @@ export function buildForwardRecord(source: SourceRecord, nowMs: number): Outgoin
 }
 
 /** Returns the message's own key. If none was given, a copy inherits the key of its source. */
-function chooseKey({ key, from }: Outgoing, source: SourceRecord | undefined): Uint8Array | null {
-  if (key === undefined) return from === undefined ? null : source?.key ?? null;
+function chooseKey({ key }: Outgoing, source: SourceRecord | undefined): Uint8Array | null {
+  if (key === undefined) return source?.key ?? null;
   return typeof key === "string" ? encoder.encode(key) : key;
 }
 

@@ -21,6 +21,7 @@ import {
   type Clock,
   failedOutcome,
   firstOf,
+  markRefusal,
   type PendingPublish,
   type PublishOutcome,
   PublishWindow,
@@ -202,8 +203,7 @@ export class Publisher {
         !toConnectionError("write", cause).fatal;
       if (hasNoProducerYet) write.leaderUntilMs ??= startMs + LEADER_TIMEOUT_MS;
       const canWaitingHelp = hasNoProducerYet || isNoLeader(cause);
-      // `refusesForNow` tells an outbox relay not to give up on the message.
-      if (canWaitingHelp) Object.assign(cause as Error, { refusesForNow: true });
+      if (canWaitingHelp) markRefusal(cause, "later");
       if (batch.length > 1 && isBadRecord(cause)) {
         // One bad record makes the broker refuse its whole batch, so try each write by itself.
         writesAwaitingLeader.push(...await this.#attemptWrites([pending]));

@@ -34,7 +34,7 @@ import {
   watchCredentials,
 } from "@bq/core/transport";
 import { assertTopic, checkTopicsWith, countQueue, type TopicFinding } from "./admin/admin.ts";
-import { type IncomingRecord, type KafkaReader, type OutgoingRecord } from "./client.ts";
+import type { IncomingRecord, KafkaReader, OutgoingRecord } from "./client.ts";
 import { adaptClient, BrokerConnection } from "./connection.ts";
 import { DeadLetterTopics } from "./dead_letter_topics.ts";
 import { diagnose } from "./admin/diagnose.ts";
@@ -244,9 +244,9 @@ async function publish(
   const records = messages.map((message) =>
     buildPublishRecord(
       message,
-      purposeOf(queue, message),
       message.from && RecordDelivery.recordOf(message.from, state),
       target,
+      purposeOf(queue, message),
     )
   );
   const areAllCopies = messages.every((message) => isRepublished(purposeOf(queue, message)));

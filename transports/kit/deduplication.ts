@@ -7,33 +7,44 @@
  */
 
 import { DEFAULT_LIMITS, findExceededLimit } from "../../core/limits.ts";
+import { purposeOf } from "./purpose.ts";
 import type { Outgoing } from "./transport.ts";
 
 /**
  * Returns the id by which a broker detects a duplicate of this publish. Only a message's first
  * publish uses `meta.id`. A dead letter and its redrive use `<meta.id>:<failed_at>`.
  *
- * @param outgoing The message to publish. `from` is the delivery that it is derived from, if any.
- *   `recordOf` is set for a new dead letter, and `verbatim` for an unchanged copy.
  * @param messageId The `meta.id` in the message's body, or an empty string if there is none.
  * @returns The id, or undefined if the publish needs a random id.
  * @internal Exported for the packages of this library.
  */
 // Any other copy, and a body without a usable id, gets a random id. Contract: A4, S25.
-export function writeIdOf(outgoing: Outgoing, messageId: string): string | undefined {
-  const { body, from, recordOf, verbatim, canonical } = outgoing;
+export function writeIdOf(
+  queue: string,
+  outgoing: Outgoing,
+  messageId: string,
+): string | undefined {
+  const { body, from, verbatim, canonical } = outgoing;
   // A message from the companion, the store for delayed messages, may bring its own id.
   if (outgoing.timer?.writeId !== undefined) return outgoing.timer.writeId;
   if (messageId === "" || verbatim) return undefined;
-  const isFirstPublish = from === undefined && recordOf === undefined;
-  // A new dead letter has `failed_at` in its own body, and a redrive has it in the body of `from`.
-  // The body of a first publish is checked too, because a program may be moving a dead letter. That
-  // is ruled out if this library has just encoded the body (`canonical`).
-  const failedAt = canonical
-    ? undefined
-    : failedAtOf(isFirstPublish || recordOf ? body : from?.body);
-  if (failedAt !== undefined) return `${messageId}:${failedAt}`;
-  return isFirstPublish ? messageId : undefined;
+  const idOfDeadLetter = (letter: Uint8Array): string | undefined => {
+    const failedAt = failedAtOf(letter);
+    return failedAt === undefined ? undefined : `${messageId}:${failedAt}`;
+  };
+  switch (purposeOf(queue, outgoing)) {
+    case "new":
+    case "timer":
+      // A program may be moving a dead letter, unless this library has just encoded the body.
+      return canonical ? messageId : idOfDeadLetter(body) ?? messageId;
+    case "deadLetter":
+      return idOfDeadLetter(body);
+    case "putBack":
+    case "move":
+      return idOfDeadLetter(from!.body);
+    case "import":
+      return undefined;
+  }
 }
 
 /**
@@ -44,8 +55,8 @@ export function writeIdOf(outgoing: Outgoing, messageId: string): string | undef
  * @returns The time in Unix milliseconds. Undefined if the body is not a dead letter, is the dead
  *   letter of a poison message (an invalid envelope), or exceeds the default limits for parsing.
  */
-function failedAtOf(body: Uint8Array | undefined): number | undefined {
-  if (body === undefined || findExceededLimit(body, DEFAULT_LIMITS) !== null) return undefined;
+function failedAtOf(body: Uint8Array): number | undefined {
+  if (findExceededLimit(body, DEFAULT_LIMITS) !== null) return undefined;
   const text = new TextDecoder().decode(body);
   if (!text.includes('"dead_letter"')) return undefined;
   try {

@@ -94,8 +94,16 @@ export {
 export { tlsFailure, type TlsOptions } from "./tls.ts";
 export { type PublishFunction, publishOnlyTransport } from "./publish_only.ts";
 export { markOfCopy, readMark, SUSPECT_MARK } from "./delivery_limit_copies.ts";
+export {
+  isRepublished,
+  mayOutliveGroup,
+  publishUnrefused,
+  type Purpose,
+  purposeOf,
+} from "./purpose.ts";
 export { writeIdOf } from "./deduplication.ts";
 export { permissionError } from "../../internal/util/permission.ts";
+export { markRefusal, type RefusalKind, refusalOf } from "./refusal_kinds.ts";
 export { Refusals } from "./refusals.ts";
 export { untilSilent } from "./silence.ts";
 export {

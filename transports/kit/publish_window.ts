@@ -14,6 +14,7 @@
 
 import { Batcher, type BatchLimits } from "./batcher.ts";
 import { pollIfCopy } from "./full_queue_checks.ts";
+import { markRefusal } from "./refusal_kinds.ts";
 import { failedOutcome, isFullError, isTooLargeError, uncertainOutcome } from "./rules.ts";
 import type { PublishOutcome } from "./transport.ts";
 
@@ -283,10 +284,10 @@ export class PublishWindow<Message> {
 
 /**
  * Returns the cause for a message that timed out while it waited, for example behind a throttled
- * one. The broker never saw it, so `refusesForNow` tells an outbox relay not to give up on it.
+ * one. The broker never saw it, so an outbox relay must not give up on it.
  */
 function unsentTimeoutError(): Error {
-  return Object.assign(new Error("its time is over"), { refusesForNow: true });
+  return markRefusal(new Error("its time is over"), "later");
 }
 
 function defaultOutcome(action: string, cause: unknown, wasSent: boolean): PublishOutcome {

@@ -9,6 +9,7 @@
 import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
 import { type HeaderCarrier, recordHeaders, sanitizeHeaders } from "../../core/headers.ts";
 import { codeOf, messageOf } from "../../core/thrown.ts";
+import { markRefusal, refusalOf } from "./refusal_kinds.ts";
 import type {
   Delivery,
   Outgoing,
@@ -178,7 +179,7 @@ export function failedOutcome(
  */
 export function tooLargeOutcome(doing: string, why: string, cause?: unknown): PublishOutcome {
   const error = new BabelQueueError("publish_failed", `Cannot ${doing}: ${why}`, { cause });
-  return { status: "failed", error: Object.assign(error, { tooLarge: true }) };
+  return { status: "failed", error: markRefusal(error, "tooLarge") };
 }
 
 /**
@@ -187,7 +188,7 @@ export function tooLargeOutcome(doing: string, why: string, cause?: unknown): Pu
  * @param error The error of a publish.
  */
 export function isTooLargeError(error: unknown): boolean {
-  return Object(error).tooLarge === true;
+  return refusalOf(error) === "tooLarge";
 }
 
 /**
@@ -204,37 +205,13 @@ export function markFull<Refusal extends Error>(
   error: Refusal,
   isPrecaution: boolean = false,
 ): Refusal {
-  if (isPrecaution) Object.defineProperty(error, "isPrecaution", { value: true });
-  return Object.defineProperty(error, "lacksRoom", { value: true });
+  return markRefusal(error, isPrecaution ? "nearlyFull" : "full");
 }
-
-/** Maximum number of errors to follow through `cause`, because the chain may be circular. */
-const MAX_CAUSE_DEPTH = 8;
 
 /** Returns true if {@linkcode markFull} has marked an error or one of its causes. */
 export function isFullError(error: unknown): boolean {
-  return hasFlagInCauseChain(error, "lacksRoom");
-}
-
-/** Like {@linkcode isFullError}, but only for an error that was marked as a precaution. */
-export function isPrecaution(error: unknown): boolean {
-  return hasFlagInCauseChain(error, "isPrecaution");
-}
-
-/**
- * Returns true if a write failed because the broker cannot delay its copy, although the policy says
- * that it can. The transport sets the flag `needsLocalDelay` on the error or on one of its causes.
- */
-export function needsLocalDelay(error: unknown): boolean {
-  return hasFlagInCauseChain(error, "needsLocalDelay");
-}
-
-function hasFlagInCauseChain(error: unknown, flag: string): boolean {
-  for (let depth = 0; error !== undefined && depth < MAX_CAUSE_DEPTH; depth++) {
-    if (Object(error)[flag] === true) return true;
-    error = Object(error).cause;
-  }
-  return false;
+  const kind = refusalOf(error);
+  return kind === "full" || kind === "nearlyFull";
 }
 
 /**

@@ -212,6 +212,11 @@ export interface Outgoing {
    * detects duplicates must not mistake the dead letter for an earlier publish of the same message.
    */
   readonly recordOf?: string;
+  /**
+   * Marks a message that is imported from an export. A broker that detects duplicates must not
+   * mistake it for an earlier publish of the same message.
+   */
+  readonly imported?: true;
   /** If true, every consumer group may read this redrive, not only the one where `from` failed. */
   readonly everyGroup?: true;
   /** If true, the native metadata of `from` is copied unchanged. */

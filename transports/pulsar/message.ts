@@ -309,10 +309,10 @@ function copyReservedProperties(source: Properties, target: Record<string, strin
 
 /** If `key` is undefined, a derived message inherits the original's key. Null means no key. */
 function resolveKey(
-  { key, from }: Outgoing,
+  { key }: Outgoing,
   original: PulsarReceived | undefined,
 ): string | undefined {
-  if (key === undefined) return from === undefined ? undefined : original?.key;
+  if (key === undefined) return original?.key;
   if (key === null) return undefined;
   if (typeof key === "string") return key;
   try {

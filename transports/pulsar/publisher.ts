@@ -32,6 +32,7 @@ import {
   type BatchLimits,
   type ConnectionError,
   failedOutcome,
+  markRefusal,
   type PendingPublish,
   type PublishOutcome,
   PublishWindow,
@@ -430,8 +431,8 @@ class TopicPublisher {
     }
     if (refusal === undefined || signal.aborted) return false;
     if (error === undefined) this.#hasHungOnRefusal = true;
-    // `refusesForNow` tells an outbox relay that the broker is up, and that other topics may work.
-    this.dialError = Object.assign(connectionError(this.#action, refusal), { refusesForNow: true });
+    // This is no outage: the broker is up, and other topics may work.
+    this.dialError = markRefusal(connectionError(this.#action, refusal), "later");
     if (!refusal.isTemporary) this.#failUnsent(this.dialError);
     return true;
   }

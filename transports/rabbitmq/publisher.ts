@@ -30,6 +30,7 @@ import {
   ConnectionError,
   failedOutcome,
   markFull,
+  markRefusal,
   type PendingPublish,
   type PublishOutcome,
   PublishWindow,
@@ -189,8 +190,8 @@ export class Publisher {
     const timeoutError = (reason: string): Error => new Error(`timed out: ${reason}`);
     if (broker.blockedReason !== undefined) {
       const error = timeoutError(`the broker is blocking publishes (${broker.blockedReason})`);
-      // An alarm blocks every queue. `refusesAll` makes an outbox relay wait, as in an outage.
-      return Object.assign(error, { refusesAll: true });
+      // An alarm blocks every queue.
+      return markRefusal(error, "outage");
     }
     if (broker.connection === undefined) return timeoutError(broker.outageError.message);
     const firstMessages = [...this.#parkedByTarget.values()].map(([first]) => first!.message);
@@ -198,8 +199,7 @@ export class Publisher {
       wasRefusedAtStart && place.queue === queue
     );
     if (!wasNacked) return undefined;
-    // `refusesForNow` tells an outbox relay not to give up on the message.
-    return Object.assign(timeoutError(NACK_REASON), { refusesForNow: true });
+    return markRefusal(timeoutError(NACK_REASON), "later");
   }
 
   /** Returns the next entry to send. As a side effect, it may compact `#unsent`. */

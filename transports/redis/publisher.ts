@@ -16,6 +16,7 @@
 import {
   ConnectionError,
   failedOutcome,
+  markRefusal,
   messageOf,
   type Outgoing,
   type PendingPublish,
@@ -228,7 +229,6 @@ function classifyFailure(action: string, cause: unknown): PublishOutcome {
   const error = connectionError(action, cause);
   if (error.fatal) return { status: "failed", error };
   const kind = errorKindOf(cause);
-  // `refusesForNow` tells an outbox relay not to give up on the message.
-  if (kind === "full" || kind === "later") Object.assign(cause as Error, { refusesForNow: true });
+  if (kind === "full" || kind === "later") markRefusal(cause, "later");
   return failedOutcome(action, cause, withAdvice(messageOf(cause)));
 }

@@ -20,6 +20,7 @@ import {
   ConnectionError,
   failedOutcome,
   firstOf,
+  markRefusal,
   messageOf,
   Once,
   projectionOf,
@@ -235,10 +236,7 @@ function toOutcome(operation: string, entry: SendEntry): PublishOutcome {
   if (error instanceof ConnectionError || kind === "fatal") {
     return { status: "failed", error: connectionError(operation, error) };
   }
-  // `refusesForNow` tells an outbox relay not to give up on the message. An entry without an error
-  // was never sent, for example because it waited behind a throttled request.
-  if (kind === "busy" || entry.error === undefined) {
-    Object.assign(error as Error, { refusesForNow: true });
-  }
+  // An entry without an error was never sent, for example because it waited behind a throttled one.
+  if (kind === "busy" || entry.error === undefined) markRefusal(error, "later");
   return failedOutcome(operation, error, describeFailure(operation, error));
 }

@@ -10,7 +10,7 @@ import { asError, messageOf } from "../../../core/thrown.ts";
 import { linkOf } from "../../companion/admin.ts";
 import { findBlockedTimers, restoreTimers } from "../../companion/timer_changes.ts";
 import { batchSizeOf, throttle } from "../../redrive/batch.ts";
-import { MAX_BATCH_BYTES, PeekedDelivery, type Source } from "../../redrive/source.ts";
+import { MAX_BATCH_BYTES, type Source } from "../../redrive/source.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import type { Outgoing, PublishOutcome } from "../../../transports/kit/transport.ts";
 import { ParsedMessage } from "../model/message.ts";
@@ -156,20 +156,13 @@ function toOutgoing(
   { transport: { name: broker, capabilities, forCompanion } }: Source,
   line: TargetedLine,
 ): Outgoing {
-  const { queue, body, key = null, native, properties } = line;
+  const { body, headers, key = null, native, properties } = line;
   if (!line.exported) return { body };
-  const headers = capabilities.headers ? line.headers : {};
-  // Present the message as a copy of an earlier one. If it looked like a first publish, a broker
-  // with duplicate detection would discard a message that it has seen before.
-  const earlierDelivery = new PeekedDelivery(queue, {
-    body: new Uint8Array(),
-    headers,
-    state: "ready",
-  });
   const isFromSameTransport = typeof native === "object" && native.transport === broker;
   return {
     body,
-    from: earlierDelivery,
+    imported: true,
+    ...(capabilities.headers && { headers }),
     ...(capabilities.keys && key !== null && { key }),
     ...(properties && forCompanion?.propertiesOf && { timer: { properties } }),
     ...(isFromSameTransport && { verbatim: true, native: native.value }),

@@ -11,6 +11,7 @@
  * @level unit
  */
 
+import { classifyFailure } from "../../../outbox/rows.ts";
 import assert from "node:assert/strict";
 import { fakeClock } from "@bq/core/testing";
 import { firstOf, type PublishOutcome, withTimeout } from "@bq/core/transport";
@@ -109,8 +110,9 @@ for (const reason of ["quota", "quotaHold"] as const) {
     for (let elapsedMs = 0; elapsedMs < MINUTE_MS; elapsedMs += PUBLISH_TIMEOUT_MS) {
       const outcome = await publish();
       assert.ok(outcome.status === "failed", `at ${elapsedMs} ms: ${outcome.status}`);
-      assert.ok(
-        Reflect.get(outcome.error, "refusesForNow"),
+      assert.equal(
+        classifyFailure(outcome.error, true),
+        "later",
         `at ${elapsedMs} ms: ${outcome.error}`,
       );
     }

@@ -1,15 +1,16 @@
 /**
- * Chooses the target of a publish, and checks it before sending. There are four routes:
- *
- * - A _plain_ send goes to the given name.
- * - A _timer_ is a delayed message that has waited outside the broker, and is now due.
- * - In a _put-back_, a tool returns messages to the queue that they came from.
- * - In a _move_, the messages come from another queue.
+ * Chooses the target of a publish by its purpose, and checks that target before sending.
  *
  * @module
  */
 
-import { BabelQueueError, firstOf, type Outgoing, type PublishOutcome } from "@bq/core/transport";
+import {
+  BabelQueueError,
+  firstOf,
+  type Outgoing,
+  type PublishOutcome,
+  purposeOf,
+} from "@bq/core/transport";
 import { toMessage } from "../message.ts";
 import { toUnconfirmedOutcome } from "../publisher.ts";
 import type { CopyTarget } from "../receiving/copy_targets.ts";
@@ -17,10 +18,6 @@ import { checkPutBack } from "../receiving/filters.ts";
 import { fromNative } from "../receiving/original.ts";
 import type { SourceSetup } from "../subscription.ts";
 import { decodeProperties } from "../wire/timer_properties.ts";
-
-type Route =
-  | { readonly kind: "plain" | "timer" | "putBack" }
-  | { readonly kind: "move"; readonly sourceQueue: string };
 
 /** Publishes all messages by the same route, and returns an outcome for each. */
 export function publish(
@@ -31,6 +28,12 @@ export function publish(
 ): Promise<readonly PublishOutcome[]> {
   const { publishWindow, context, connection, topics, copyTargets, nativeMessages } = setup;
   const nowMs = context.clock.now();
+  // New messages take the route of any other message in their batch.
+  const leader = messages.find((message) => purposeOf(queue, message) !== "new");
+  const purpose = leader === undefined ? "new" : purposeOf(queue, leader);
+  // For a message that returns to where it was, the record of why it was moved there is still true.
+  const isReturning = purpose === "putBack" || purpose === "import";
+  const options = { keepsMoveCause: isReturning };
   // A republished message inherits properties from its original. They come from a timer, from
   // an export file (`native`), or from the delivery in `from`.
   const amqpMessages = messages.map((message) => {
@@ -39,16 +42,16 @@ export function publish(
       return toMessage(message, nowMs, decodeProperties(timer.properties, connection.codec));
     }
     const imported = native === undefined ? undefined : fromNative(native, connection.codec);
-    return toMessage(message, nowMs, imported ?? (from && nativeMessages.get(from)));
+    return toMessage(message, nowMs, imported ?? (from && nativeMessages.get(from)), options);
   });
   const send = (target: string): Promise<readonly PublishOutcome[]> =>
     publishWindow.publish(target, amqpMessages, signal);
   const failAll = (error: Error): PublishOutcome[] =>
     messages.map(() => ({ status: "failed", error }));
 
-  const route = chooseRoute(queue, messages);
-  switch (route.kind) {
-    case "plain": {
+  switch (purpose) {
+    case "new":
+    case "deadLetter": {
       setup.firstPublishes.announce(queue);
       if (!setup.refusesDelays) return send(queue);
       const messagesOrErrors = messages.map(({ delayMs = 0 }, index) =>
@@ -58,13 +61,12 @@ export function publish(
     }
     case "timer":
     case "putBack":
+    case "import":
       // These must reach exactly this queue, so the target may be `address::queue`.
       return firstOf(copyTargets.targetFor(queue), signal).then(
         (target) => {
-          if (route.kind === "timer" && mayBeTopic(target)) {
-            setup.firstPublishes.announce(target.name);
-          }
-          const error = route.kind === "putBack" ? checkPutBack(target, amqpMessages) : undefined;
+          if (!isReturning && mayBeTopic(target)) setup.firstPublishes.announce(target.name);
+          const error = isReturning ? checkPutBack(target, amqpMessages) : undefined;
           return error === undefined ? send(target.name) : failAll(error);
         },
         // The lookup failed or was aborted, so nothing has been sent (`wasSent` is false).
@@ -73,7 +75,7 @@ export function publish(
     case "move":
       if (!connection.up) return send(queue);
       // Refuse a target that would lose the messages.
-      return topics.checkMove(route.sourceQueue, queue).then((error) =>
+      return topics.checkMove(leader!.from!.queue, queue).then((error) =>
         error === undefined ? send(queue) : failAll(error)
       );
   }
@@ -92,11 +94,4 @@ function noSchedulerError(queue: string): Error {
       "with holdOnPublishEnabled, set the option 'scheduler: true'. Otherwise set " +
       "'scheduler: false', and use a companion",
   );
-}
-
-function chooseRoute(queue: string, messages: readonly Outgoing[]): Route {
-  const sourceQueue = messages[0]?.from?.queue;
-  if (sourceQueue === queue) return { kind: "putBack" };
-  if (sourceQueue !== undefined) return { kind: "move", sourceQueue };
-  return { kind: messages.some(({ timer }) => timer !== undefined) ? "timer" : "plain" };
 }

@@ -13,6 +13,7 @@ import {
   failedOutcome,
   firstOf,
   isTooLargeError,
+  markRefusal,
   messageOf,
   neverConnected,
   type Outgoing,
@@ -20,6 +21,7 @@ import {
   publishOnlyTransport,
   type PublishOutcome,
   reconnectDelayMs,
+  refusalOf,
   tooLargeOutcome,
   type Transport,
   type TransportContext,
@@ -144,7 +146,7 @@ async function publish(
       outcome = error instanceof BabelQueueError
         ? { status: "failed", error }
         : failedOutcome(operation, error);
-      if (call.signal.aborted && Object(error).refusesForNow === true) throttledOutcome = outcome;
+      if (call.signal.aborted && refusalOf(error) === "later") throttledOutcome = outcome;
     }
     if (outcome === "split") {
       mayBatch = false;
@@ -217,8 +219,7 @@ async function sendWithRetries(
     }
     const isThrottled = status === 429 || status === 503;
     const isFull = status === 403 && /quota ?exceeded|maximum entity size/i.test(detail);
-    // `refusesForNow` tells an outbox relay not to give up on the message.
-    if (isThrottled || isFull) Object.assign(error, { refusesForNow: true });
+    if (isThrottled || isFull) markRefusal(error, "later");
     if (isThrottled) await waitOrThrow(error);
     else if (status >= 500 || status === 408) return uncertainOutcome(operation, error);
     else if (count > 1) return "split";

@@ -7,7 +7,14 @@
  * @module
  */
 
-import { type Clock, failedOutcome, firstOf, type PublishOutcome, sleep } from "@bq/core/transport";
+import {
+  type Clock,
+  failedOutcome,
+  firstOf,
+  type PublishOutcome,
+  publishUnrefused,
+  sleep,
+} from "@bq/core/transport";
 import type { Admin } from "../clients/admin_api.ts";
 import { Topic } from "../connecting/topics.ts";
 import { markedSubscriptionOf, type PulsarOutgoing } from "../message.ts";
@@ -42,9 +49,11 @@ export async function publishRedriven(
       ? undefined
       : refusalOutcome(queue, target)
   );
-  const accepted = messages.filter((_, index) => refusals[index] === undefined);
-  const outcomes = (await publisher.publish(queue, accepted, signal)).values();
-  return refusals.map((refusal) => refusal ?? outcomes.next().value!);
+  return publishUnrefused(
+    messages,
+    refusals,
+    (accepted) => publisher.publish(queue, accepted, signal),
+  );
 }
 
 /** Lists the subscriptions that a publish would reach. Undefined if the admin API cannot tell. */

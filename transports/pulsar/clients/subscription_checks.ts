@@ -15,7 +15,14 @@
  * @module
  */
 
-import { BoundedMap, firstOf, messageOf, sleep, type TransportContext } from "@bq/core/transport";
+import {
+  BoundedMap,
+  firstOf,
+  markRefusal,
+  messageOf,
+  sleep,
+  type TransportContext,
+} from "@bq/core/transport";
 import { Topic } from "../connecting/topics.ts";
 import { CONFLICT, FORBIDDEN, statusOf, UNAUTHORIZED } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
@@ -162,6 +169,5 @@ function forbiddenError(topic: Topic, cause: unknown): Error {
       "permission 'consume' on the topic",
     { cause },
   );
-  // `refusesForNow` tells an outbox relay to keep the message, and that other topics may work.
-  return Object.assign(error, { refusesForNow: true });
+  return markRefusal(error, "later");
 }

@@ -19,7 +19,7 @@
  * @module
  */
 
-import { asError, ConnectionError } from "@bq/core/transport";
+import { asError, ConnectionError, markRefusal } from "@bq/core/transport";
 import { delayArguments, delayQueueOf, quorumDelayQueueOf, spareQueueOf } from "./delays.ts";
 import { differingArgument, isMissingQueue, isQueueDown, replyCodeOf } from "../errors.ts";
 import { nameProblemOf } from "./names.ts";
@@ -27,8 +27,10 @@ import type { ResolvedOptions } from "../options.ts";
 
 /** The broker cannot delay a message, so the worker has to delay it locally. */
 export class NoDelayError extends ConnectionError {
-  /** The flag by which the worker recognizes this error among the causes of a failed write. */
-  readonly needsLocalDelay: true = true;
+  constructor(message: string, options?: ErrorOptions) {
+    super(message, options);
+    markRefusal(this, "noDelay");
+  }
 }
 
 /** Access to the broker's queues. `find` and `declare` reject with the broker's error. */

@@ -12,7 +12,7 @@
  * @module
  */
 
-import { type Clock, type Fault, markFull, type Settlement } from "@bq/core/transport";
+import { type Clock, type Fault, markRefusal, type Settlement } from "@bq/core/transport";
 import type { Queues } from "./queues.ts";
 import type { Management } from "../connecting/management.ts";
 import { byteLimitFault } from "./byte_limit.ts";
@@ -82,8 +82,7 @@ export class LengthLimit {
     this.#refusedSettlements.add(settlement);
     const reason =
       `'${this.#queue}' is full or nearly full (${count} messages, max-length ${limit})`;
-    // `true` marks the refusal as a precaution, so the worker does not report a failed write.
-    return markFull(new Error(reason), true);
+    return markRefusal(new Error(reason), "nearlyFull");
   }
 }
 

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { ConnectionError, messageOf } from "@bq/core/transport";
+import { ConnectionError, markRefusal, messageOf } from "@bq/core/transport";
 import { isKeyRefused, isLoginRefused } from "../errors.ts";
 
 /** Upstash reports an exhausted quota as a failed command, with status 400. */
@@ -69,11 +69,11 @@ export function errorFromResponse({ status, hasError, text }: HttpResponse): Err
     : text;
   // All commands go to one URL, so a redirect or a missing route affects them all.
   const isMisrouted = (status >= 300 && status < 400) || status === 404 || status === 405;
-  // `refusesAll` tells the outbox that every publish would fail, so it waits instead of counting a
-  // failure against each row. A denial of one key is excluded, because other queues may still work.
-  const refusesAll = isDenied
+  // A denial of one key is no outage, because other queues may still work.
+  const isOutage = isDenied
     ? !isKeyRefused(text)
     : isMisrouted || isLoginRefused(text) || PUBLISH_FORBIDDEN.test(text) ||
       QUOTA_EXCEEDED.test(text);
-  return Object.assign(new Error(message), { name: "ReplyError", refusesAll });
+  const error = Object.assign(new Error(message), { name: "ReplyError" });
+  return isOutage ? markRefusal(error, "outage") : error;
 }

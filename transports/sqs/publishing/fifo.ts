@@ -7,7 +7,13 @@
  * @module
  */
 
-import { BabelQueueError, type Projection, writeIdOf } from "@bq/core/transport";
+import {
+  BabelQueueError,
+  isRepublished,
+  type Projection,
+  purposeOf,
+  writeIdOf,
+} from "@bq/core/transport";
 import type { SqsOutgoing } from "../message.ts";
 import { isFifoId, type ResolvedOptions } from "../options.ts";
 
@@ -44,16 +50,15 @@ export function chooseFifoIds(
   message: FifoMessage,
   options: Pick<ResolvedOptions, "groupId" | "contentBasedDeduplication">,
 ): FifoIds {
-  const { outgoing, projection, randomId } = message;
+  const { queue, outgoing, projection, randomId } = message;
   const MessageGroupId = chooseGroup(message, options.groupId);
   // Content-based deduplication would drop a republished message, which may have the same body. So
-  // an explicit id is needed for a copy or redrive (`from`), for a dead letter (`recordOf`), and
-  // for a stored delayed message that brings its own deduplication id (`timer.writeId`).
-  const isFirstPublish = outgoing.from === undefined && outgoing.recordOf === undefined &&
+  // it needs an explicit id, as does a stored delayed message that brings its own.
+  const isFirstPublish = !isRepublished(purposeOf(queue, outgoing)) &&
     outgoing.timer?.writeId === undefined;
   if (options.contentBasedDeduplication && isFirstPublish) return { MessageGroupId };
   // A first publish uses `meta.id`, and a dead letter or its redrive `<meta.id>:<failed_at>`.
-  const id = writeIdOf(outgoing, projection?.messageId ?? "") ?? "";
+  const id = writeIdOf(queue, outgoing, projection?.messageId ?? "") ?? "";
   return { MessageGroupId, MessageDeduplicationId: isFifoId(id) ? id : randomId() };
 }
 

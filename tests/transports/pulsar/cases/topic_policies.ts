@@ -10,6 +10,7 @@
  * @module
  */
 
+import { refusalOf } from "@bq/core/transport";
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
 import { settleOne } from "../../../../features/testing/settle_one.ts";
@@ -130,9 +131,10 @@ it("publish() rejects with the reason while the backlog quota is exceeded, and s
   await callAdminApi(fixture.place, "POST", quota, policy);
   await waitUntilPublishFails(fixture, queue);
   const { bq } = fixture.client({ queue });
-  await assert.rejects(bq.publish(SAMPLE_URN, {}, { timeoutMs: 600_000 }), {
-    message: /backlog quota .* exceeded/,
-    refusesForNow: true,
+  await assert.rejects(bq.publish(SAMPLE_URN, {}, { timeoutMs: 600_000 }), (error: Error) => {
+    assert.match(error.message, /backlog quota .* exceeded/);
+    assert.equal(refusalOf(error), "full");
+    return true;
   });
 
   await callAdminApi(fixture.place, "DELETE", quota);

@@ -1,9 +1,6 @@
 /**
- * Checks a _plain_ name (one without `::`) before a program first publishes to it, because Artemis
- * confirms two kinds of publishes that nobody receives:
- *
- * - It discards a message to a _short name_ (see `short_names.ts`).
- * - It puts a message to a multicast address in a new queue, which no subscriber reads.
+ * Checks a _plain_ name (one without `::`) before a program first publishes to it. `plain_names.ts`
+ * has the rules.
  *
  * A name is allowed if a divert or a queue on a wildcard address takes its messages, and also if
  * the management API cannot tell. A name that has its queue costs one query. If the broker is too
@@ -15,9 +12,10 @@
 import { BoundedMap, type Clock, sleep } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
 import { isFull } from "../errors.ts";
+import { findNameProblem, isAnycast, isTopic, queuesOn } from "./plain_names.ts";
 import type { Management } from "./management.ts";
-import { type QueueSettings, queuesWhere } from "./settings.ts";
-import { readDivertTargets, resolveShortName, shortNameProblem } from "./short_names.ts";
+import { queuesWhere } from "./settings.ts";
+import { readDivertTargets } from "./short_names.ts";
 
 /** How long messages wait for a check. A slower check continues in the background. */
 const MAX_WAIT_MS = 2_000;
@@ -95,28 +93,15 @@ export class FirstPublishes {
 
   async #findVerdict(name: string): Promise<Verdict> {
     try {
-      const problem = await this.#findProblem(name);
-      if (problem === undefined || await this.#matchesWildcardQueue(name)) return "allowed";
-      return new Error(problem);
+      const queues = await queuesOn(this.#management, name);
+      const problem = await findNameProblem(this.#management, name, queues);
+      if (problem === undefined) return "allowed";
+      const divertTargets = isTopic(queues) ? await readDivertTargets(this.#management, name) : [];
+      const isForwarded = divertTargets.length > 0 || await this.#matchesWildcardQueue(name);
+      return isForwarded ? "allowed" : new Error(problem);
     } catch (error) {
       return isFull(error) ? "brokerFull" : "allowed";
     }
-  }
-
-  async #findProblem(name: string): Promise<string | undefined> {
-    const queues = await queuesWhere(this.#management, name, "address", name);
-    if (queues.some(isAnycast)) return undefined;
-    if (queues.length > 0) {
-      const divertTargets = await readDivertTargets(this.#management, name);
-      if (divertTargets.length > 0) return undefined;
-      const example = queues.find(({ temporary }) => String(temporary) !== "true") ?? queues[0]!;
-      return "it is a multicast address, but this client sends to it as anycast, so no subscriber " +
-        "would receive the message; send to one of its queues instead, as in " +
-        `'${name}::${example["name"]}'`;
-    }
-    const target = await resolveShortName(this.#management, name);
-    if (target === undefined || target.divertedTo.length > 0) return undefined;
-    return `${shortNameProblem(name, target)}; use the queue's full name, '${target.fullName}'`;
   }
 
   async #matchesWildcardQueue(name: string): Promise<boolean> {
@@ -129,10 +114,6 @@ export class FirstPublishes {
       matchesWords(String(address).split("."), name.split("."))
     );
   }
-}
-
-function isAnycast({ routingType }: QueueSettings): boolean {
-  return routingType === "ANYCAST";
 }
 
 /** Matches a wildcard address, in which `*` stands for one word and `#` for any number of words. */

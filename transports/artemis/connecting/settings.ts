@@ -37,7 +37,7 @@ export type QueueSettings = Readonly<Record<string, unknown>>;
 /** Artemis' default for `max-delivery-attempts`. */
 export const DEFAULT_DELIVERY_LIMIT = 10;
 /** Maximum number of queues that one listing returns. Only the first page is read. */
-const MAX_QUEUES = 1_000;
+export const MAX_QUEUES = 1_000;
 
 /** Returns a queue's `max-delivery-attempts`, or `Infinity` if deliveries are unlimited. */
 export async function readDeliveryLimit(

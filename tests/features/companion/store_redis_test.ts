@@ -483,7 +483,7 @@ redisTest(
     assert.equal((await store.queues(NEVER_ABORTED)).length, 1);
     assert.ok(requestSizes.length > 3 && Math.max(...requestSizes) <= 3_999, `${requestSizes}`);
 
-    // One swap is atomic, so it stays whole, with its timers packed into one argument.
+    // One swap is atomic, so it must be one request.
     requestSizes = [];
     const timers = ids.map((id) => timer(`part ${id}`));
     assert.deepEqual(await store.swap([{ expected: null, timers }], NEVER_ABORTED), [true]);

@@ -64,21 +64,11 @@ export function companionKeys(prefix: string): CompanionKeys {
 }
 
 const LINE_FEED = 10;
-const encoder: TextEncoder = /* @__PURE__ */ new TextEncoder();
 
 /** Returns a record's head: `[queue, version]`, or just `[queue]` if the version equals the id. */
 export function encodeHead({ id, version, queue }: TimerVersion): string {
   const queueName = queue.toWellFormed();
   return `${JSON.stringify(version === id ? [queueName] : [queueName, version])}\n`;
-}
-
-/** Encodes a timer as a record: its head, then its data. */
-export function encodeRecord(timer: StoredTimer): Uint8Array {
-  const head = encoder.encode(encodeHead(timer));
-  const record = new Uint8Array(head.length + timer.data.length);
-  record.set(head);
-  record.set(timer.data, head.length);
-  return record;
 }
 
 /** Decodes a record. The id and the due time are stored outside it. */

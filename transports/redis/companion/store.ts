@@ -3,6 +3,10 @@
  * pauses and counters. Each operation is one Lua script, which declares every key that it touches.
  * The files in `lua/` document the arguments and replies, and `keys.ts` the data layout.
  *
+ * A write passes its timers as JSON in one argument. Clients spend microseconds on each argument,
+ * and ElastiCache Serverless allows only 3,999. Redis's JSON parser rejects lone surrogates, so
+ * every text goes through `toWellFormed`.
+ *
  * Edge bundles load this file, so it must not import a Node module, even indirectly.
  *
  * @module
@@ -37,15 +41,8 @@ import {
   type Script,
   type ScriptCall,
 } from "../client.ts";
-import {
-  type CompanionKeys,
-  companionKeys,
-  decodeRecord,
-  encodeHead,
-  encodeRecord,
-} from "./keys.ts";
+import { type CompanionKeys, companionKeys, decodeRecord, encodeHead } from "./keys.ts";
 import * as scripts from "./lua/scripts.ts";
-import { MAX_ARGUMENTS, packArguments, sendInHalves } from "./split_calls.ts";
 
 /** Keys for minute counts, counters and worker rows expire this long after `KEPT_MS` (one day). */
 const GRACE_MS = 60_000;
@@ -57,7 +54,7 @@ const REMOVE = "";
 const MUST_NOT_EXIST = "";
 
 /** The arguments of one condition of `put.lua`. */
-type Condition = readonly [id: string, text: string, timerCount: string];
+type Condition = readonly [id: string, text: string, timerCount: number];
 
 /**
  * Says whether the caller of a script needs to know that a failed call may have been applied.
@@ -105,40 +102,36 @@ export abstract class ScriptStore implements CompanionStore {
     await this.#put("swap", [], timers, signal, evenIfFull);
   }
 
-  swap(
+  async swap(
     swaps: readonly TimerSwap[],
     signal: AbortSignal,
     evenIfFull?: boolean,
   ): Promise<readonly boolean[]> {
-    const timersOf = (part: readonly TimerSwap[]) => part.flatMap(({ timers }) => timers);
-    return sendInHalves(swaps, (part) => countArguments(part, timersOf(part)), async (part) => {
-      const conditions = part.map(({ expected, timers }): Condition => [
-        (expected ?? timers[0]!).id,
-        expected ? encodeHead(expected) : MUST_NOT_EXIST,
-        `${timers.length}`,
-      ]);
-      const flags = await this.#put("swap", conditions, timersOf(part), signal, evenIfFull);
-      return [...replyText(flags)].map((flag) => flag === "1");
-    });
+    const conditions = swaps.map(({ expected, timers }): Condition => [
+      (expected ?? timers[0]!).id,
+      expected ? encodeHead(expected) : MUST_NOT_EXIST,
+      timers.length,
+    ]);
+    const timers = swaps.flatMap(({ timers }) => timers);
+    const flags = await this.#put("swap", conditions, timers, signal, evenIfFull);
+    return Array.from(replyText(flags), (flag) => flag === "1");
   }
 
-  replace(
+  async replace(
     entries: readonly TimerReplacement[],
     signal: AbortSignal,
     evenIfFull?: boolean,
   ): Promise<readonly ReplacementResult[]> {
-    if (entries.length === 0) return Promise.resolve([]);
-    const timersOf = (part: readonly TimerReplacement[]) => part.map(({ timer }) => timer);
-    return sendInHalves(entries, (part) => countArguments(part, timersOf(part)), async (part) => {
-      const conditions = part.map(({ otherId, bodyStart }): Condition => [otherId, bodyStart, "1"]);
-      const reply = await this.#put("replace", conditions, timersOf(part), signal, evenIfFull);
-      return part.map(({ timer, otherId }, index): ReplacementResult => {
-        const [flag, main, other] = (reply as readonly (readonly RedisReply[])[])[index]!;
-        return {
-          isStored: replyText(flag) === "1",
-          holders: [decodeHolder(timer.id, main), decodeHolder(otherId, other)],
-        };
-      });
+    if (entries.length === 0) return [];
+    const conditions = entries.map(({ otherId, bodyStart }): Condition => [otherId, bodyStart, 1]);
+    const timers = entries.map(({ timer }) => timer);
+    const reply = await this.#put("replace", conditions, timers, signal, evenIfFull);
+    return entries.map(({ timer, otherId }, index): ReplacementResult => {
+      const [flag, main, other] = (reply as readonly (readonly RedisReply[])[])[index]!;
+      return {
+        isStored: replyText(flag) === "1",
+        holders: [decodeHolder(timer.id, main), decodeHolder(otherId, other)],
+      };
     });
   }
 
@@ -159,20 +152,25 @@ export abstract class ScriptStore implements CompanionStore {
     evenIfFull: boolean | undefined,
   ): Promise<RedisReply> {
     const { queues, numberOf: queueNumberOf } = indexQueues(timers);
-    const timerArgs = timers.flatMap((timer) => [
-      timer.id,
-      queueNumberOf(timer),
-      `${timer.dueAtMs}`,
-      encodeRecord(timer),
-    ]);
-    const isPacked = countArguments(conditions, timers) > MAX_ARGUMENTS;
+    const fields = [
+      conditions.map((
+        [id, text, timerCount],
+      ) => [id.toWellFormed(), text.toWellFormed(), timerCount]),
+      timers.map((timer) => [
+        timer.id.toWellFormed(),
+        queueNumberOf(timer),
+        `${timer.dueAtMs}`,
+        encodeHead(timer),
+        timer.data.length,
+      ]),
+    ];
     return this.#runAddingMissingQueues(scripts.PUT, queues, [
       evenIfFull ? "1" : "0",
       this["~waitsForReplicas"] ? "1" : "0",
       `${conditions.length}`,
       kind,
-      ...conditions.flat(),
-      ...(isPacked ? [packArguments(timerArgs)] : timerArgs),
+      JSON.stringify(fields),
+      joinData(timers),
     ], signal);
   }
 
@@ -321,20 +319,15 @@ export abstract class ScriptStore implements CompanionStore {
     newDueAt: string,
     signal: AbortSignal,
   ): Promise<void> {
-    await sendInHalves(timers, (part) => countArguments([], part), async (part) => {
-      const { queues, numberOf: queueNumberOf } = indexQueues(part);
-      const args = [
-        newDueAt,
-        ...part.flatMap((timer) => [
-          timer.id,
-          queueNumberOf(timer),
-          encodeHead(timer),
-          timer["~wasSent"] ? "1" : "0",
-        ]),
-      ];
-      await this.run(this.#buildTimerCall(scripts.SETTLE, queues, args), signal);
-      return [];
-    });
+    const { queues, numberOf: queueNumberOf } = indexQueues(timers);
+    const fields = timers.map((timer) => [
+      timer.id.toWellFormed(),
+      queueNumberOf(timer),
+      encodeHead(timer),
+      timer["~wasSent"] === true,
+    ]);
+    const args = [newDueAt, JSON.stringify(fields)];
+    await this.run(this.#buildTimerCall(scripts.SETTLE, queues, args), signal);
   }
 
   /**
@@ -385,10 +378,15 @@ export abstract class ScriptStore implements CompanionStore {
   }
 }
 
-/** Counts the keys and arguments of `put.lua` or `settle.lua`, apart from the fixed ones. */
-function countArguments(conditions: readonly unknown[], timers: readonly TimerVersion[]): number {
-  const queues = new Set(timers.map(({ queue }) => queue));
-  return 3 * conditions.length + 4 * timers.length + 2 * queues.size;
+/** Joins the timers' data into one argument of `put.lua`. */
+function joinData(timers: readonly StoredTimer[]): Uint8Array {
+  const joined = new Uint8Array(timers.reduce((sum, { data }) => sum + data.length, 0));
+  let offset = 0;
+  for (const { data } of timers) {
+    joined.set(data, offset);
+    offset += data.length;
+  }
+  return joined;
 }
 
 /** Decodes a record that may be missing or empty. Its due time is not read, so 0 stands in. */
@@ -400,9 +398,9 @@ function decodeHolder(id: string, reply: RedisReply | undefined): StoredTimer | 
 /** Lists the timers' distinct queues. Scripts refer to a queue by its 1-based index in the list. */
 function indexQueues(
   timers: readonly TimerVersion[],
-): { queues: string[]; numberOf(timer: TimerVersion): string } {
+): { queues: string[]; numberOf(timer: TimerVersion): number } {
   const queues = [...new Set(timers.map(({ queue }) => queue))];
-  const numberByQueue = new Map(queues.map((queue, index) => [queue, `${index + 1}`]));
+  const numberByQueue = new Map(queues.map((queue, index) => [queue, index + 1]));
   return { queues, numberOf: ({ queue }) => numberByQueue.get(queue)! };
 }
 

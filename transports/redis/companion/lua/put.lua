@@ -4,12 +4,13 @@
 --         - '1' if the caller then waits for replicas, else '0'
 --         - the number of conditions
 --         - their kind: 'swap' or 'replace'
---         - for each condition: an id, a text, and how many of the timers, in order, are stored only
---           if the condition holds.
+--         - a JSON array of two arrays, the conditions and the timers:
+--           A condition is [id, text, how many of the timers, in order, are stored only if it holds].
 --           swap: the id's record must have the text as its first line, or not exist if it is ''.
 --           replace: this id and the timer's must each be free, or have a body that starts with it.
---         - for each timer: id, 1-based number of its queue, due time, record. A large write packs
---           all of these into one argument, each as its length, a colon and its bytes.
+--           A timer is [id, 1-based number of its queue, due time, its record's first line, the
+--           length of the rest of its record].
+--         - the rest of each timer's record, one after another
 -- Returns swap: a string with '1' (holds) or '0' for each condition.
 --         replace: for each condition, a list of that digit and the former records of the timer's
 --         id and the other id, with '' for none.
@@ -29,49 +30,46 @@ local function is_free_or_alike(record, body_start)
   return header_end ~= nil and string.sub(record, header_end + 1, header_end + #body_start) == body_start
 end
 
-local start, is_replace = first + 4 + 3 * ARGV[first + 2], ARGV[first + 3] == 'replace'
--- A timer has four arguments, so a single one is packed.
-if #ARGV == start then
-  local packed, from, at = ARGV[start], 1, start
-  while from <= #packed do
-    local colon = string.find(packed, ':', from, true)
-    local last = colon + tonumber(string.sub(packed, from, colon - 1))
-    ARGV[at] = string.sub(packed, colon + 1, last)
-    from, at = last + 1, at + 1
-  end
+local is_replace, fields, from = ARGV[first + 3] == 'replace', cjson.decode(ARGV[first + 4]), 1
+local conditions, new_timers = fields[1], fields[2]
+local ID, QUEUE, DUE, RECORD, LENGTH = 1, 2, 3, 4, 5
+for _, timer in ipairs(new_timers) do
+  timer[RECORD] = timer[RECORD] .. string.sub(ARGV[first + 5], from, from + timer[LENGTH] - 1)
+  from = from + timer[LENGTH]
 end
 
--- Check the conditions. From here on, a timer is identified by the index of its id in ARGV.
--- `held` collects each condition's result, and `skipped` marks the timers whose condition failed.
-local held, skipped, place = {}, {}, start
-for at = first + 4, start - 1, 3 do
-  local id, expected = ARGV[is_replace and place or at], ARGV[at + 1]
+-- Check the conditions. `held` collects each one's result, and `skipped` marks the timers whose
+-- condition failed.
+local held, skipped, place = {}, {}, 1
+for _, condition in ipairs(conditions) do
+  local timer, expected, count = new_timers[place], condition[2], condition[3]
+  local id = is_replace and timer[ID] or condition[1]
   local record, other, holds = redis.call('HGET', timers, id), false, false
   if is_replace then
-    other = redis.call('HGET', timers, ARGV[at])
+    other = redis.call('HGET', timers, condition[1])
     holds = is_free_or_alike(record, expected) and is_free_or_alike(other, expected)
   else
     holds = expected == (record and string.sub(record, 1, string.find(record, '\n', 1, true)) or '')
   end
   -- A client may resend a call whose reply was lost. The swap then finds its own first timer, with
   -- its unique version. That counts as success, but nothing is written again.
-  local is_resent = ARGV[at + 2] ~= '0' and ARGV[place] == id and record == ARGV[place + 3]
+  local is_resent = count > 0 and timer[ID] == id and record == timer[RECORD]
   local digit = (holds or is_resent) and '1' or '0'
   held[#held + 1] = is_replace and { digit, record or '', other or '' } or digit
-  for _ = 1, tonumber(ARGV[at + 2]) do
+  for _ = 1, count do
     skipped[place] = not holds
-    place = place + 4
+    place = place + 1
   end
 end
 
 -- Find the timers to store (`written`), the queue that each id is in now (`before`), and which of
 -- those queues have no key in KEYS (`needed`).
 local before, needed, written = {}, {}, {}
-for at = start, #ARGV, 4 do
+for at, timer in ipairs(new_timers) do
   if not skipped[at] then
     written[#written + 1] = at
   end
-  local record = redis.call('HGET', timers, ARGV[at])
+  local record = redis.call('HGET', timers, timer[ID])
   if record then
     before[at] = queue_of(record)
     if not lines[before[at]] then
@@ -106,9 +104,10 @@ end
 
 local done, problem = pcall(function()
   for _, at in ipairs(written) do
-    local id, line = ARGV[at], KEYS[3 + ARGV[at + 1]]
-    redis.call('ZADD', line, ARGV[at + 2], id)
-    redis.call('HSET', timers, id, ARGV[at + 3])
+    local timer = new_timers[at]
+    local id, line = timer[ID], KEYS[3 + timer[QUEUE]]
+    redis.call('ZADD', line, timer[DUE], id)
+    redis.call('HSET', timers, id, timer[RECORD])
     if before[at] then
       redis.call('SREM', claimed, id)
       if lines[before[at]] ~= line then

@@ -1,7 +1,7 @@
 -- Removes or postpones timers, except those whose version has changed.
--- ARGV    after those of parts/lines.lua: the new due time or '' to remove, then for each timer its
---         id, the 1-based number of its queue, its record's first line (queue and version), and
---         '1' if its message was sent, else '0'
+-- ARGV    after those of parts/lines.lua: the new due time or '' to remove, then a JSON array. For
+--         each timer, it has [id, 1-based number of its queue, its record's first line (queue and
+--         version), whether its message was sent].
 
 --@include parts/lines.lua
 
@@ -11,15 +11,15 @@ if due ~= '' then
   -- So start with a write that changes nothing.
   redis.pcall('SREM', claimed, '')
 end
-for at = first + 1, #ARGV, 4 do
-  local id, line, head = ARGV[at], KEYS[3 + ARGV[at + 1]], ARGV[at + 2]
+for _, timer in ipairs(cjson.decode(ARGV[first + 1])) do
+  local id, line, head, was_sent = timer[1], KEYS[3 + timer[2]], timer[3], timer[4]
   local record = redis.call('HGET', timers, id)
   if record and string.sub(record, 1, #head) == head then
     if due == '' then
       -- A timer is claimed before its message is sent. If a failover has lost the claim, it may
       -- have lost the message too, so the timer stays and is sent again.
       local was_claimed = redis.call('SREM', claimed, id) == 1
-      if was_claimed or ARGV[at + 3] == '0' then
+      if was_claimed or not was_sent then
         redis.call('HDEL', timers, id)
         redis.call('ZREM', line, id)
       end

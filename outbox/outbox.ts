@@ -173,8 +173,9 @@ export class Outbox {
     // Plugins decide how often the callback runs, so check afterwards that it ran exactly once.
     const statements: Omit<OutboxStatement, "id">[] = [];
     const id = await this.#publishInto(
-      ({ body, queue, ...details }) => {
-        statements.push(buildStatement(decoder.decode(body), queue, omitUndefined(details)));
+      ({ body, queue, key, headers, delayMs }) => {
+        const details = omitUndefined({ key, headers, delayMs });
+        statements.push(buildStatement(decoder.decode(body), queue, details));
         return Promise.resolve();
       },
       message as MessageDefinition<unknown, unknown>,

@@ -6,8 +6,7 @@
  */
 
 import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
-import { projectionOf } from "../../core/projection.ts";
-import type { EncodedMessage } from "../../runtime/api/internals.ts";
+import type { NewMessage } from "../../runtime/api/internals.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { isUncertain } from "../companion/store/store_calls.ts";
@@ -19,7 +18,7 @@ import type { JobPublishOptions } from "./types.ts";
 
 export type Message = string | MessageDefinition<unknown, unknown>;
 /** A message that has passed its schema and the plugins, and is encoded. */
-export type PreparedMessage = EncodedMessage & {
+export type PreparedMessage = NewMessage & {
   /** The option `at`, in Unix milliseconds. */
   readonly dueAtMs?: number;
   /** Set by `withMessageVersion`. It is unrelated to the version of a record in the store. */
@@ -78,7 +77,7 @@ export function buildWaitingRecord(
     state: "waiting",
     attempt: 0,
     queue: prepared.queue,
-    urn: urnOf(prepared),
+    urn: prepared.urn,
     messageVersion: prepared.messageVersion,
     updatedAtMs,
     expiresAtMs,
@@ -119,12 +118,12 @@ export function shouldStart(
         "use until a worker discards the job's message. To publish now, use another id",
     );
   }
-  if (urn === undefined || urn === urnOf(prepared)) {
+  if (urn === undefined || urn === prepared.urn) {
     return restart === "finished" && state === "done";
   }
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot publish job '${prepared.id}' as '${urnOf(prepared)}': a '${urn}' job already ` +
+    `Cannot publish job '${prepared.id}' as '${prepared.urn}': a '${urn}' job already ` +
       "has that id, and job ids are shared by all queues; include the job's type in the id",
   );
 }
@@ -138,8 +137,4 @@ export function toPublishError(error: Error, { link }: Records): Error {
   return link.isAtEdge && isUncertain(error)
     ? new PublishUncertainError(error.message, { cause: error })
     : error;
-}
-
-function urnOf({ body }: PreparedMessage): string | undefined {
-  return projectionOf(body)?.urn;
 }

@@ -34,6 +34,12 @@ export interface EncodedMessage {
   readonly record?: Pick<Outgoing, "recordOf" | "verbatim" | "from">;
 }
 
+/** A message that `publishInto` has just encoded. */
+export interface NewMessage extends EncodedMessage {
+  /** The URN in the body. */
+  readonly urn: string;
+}
+
 /** The parts of a client that features such as the outbox use. Applications do not need them. */
 export interface ClientInternals {
   /** The source of time, which tests may have replaced. */
@@ -144,7 +150,7 @@ export interface ClientInternals {
    * @throws the errors that `publish` throws before it sends, and any error from `write`.
    */
   publishInto(
-    write: (message: EncodedMessage) => Promise<void | "unsent" | "send">,
+    write: (message: NewMessage) => Promise<void | "unsent" | "send">,
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
     options?: PublishOptions,

@@ -17,6 +17,7 @@
  * @module
  */
 
+import { trimAscii } from "../../core/blank.ts";
 import { PublishManyError, type PublishResult } from "../../core/errors.ts";
 import { asError, codeOf } from "../../core/thrown.ts";
 import { checkOptions, refuseOption } from "../../internal/util/option_checks.ts";
@@ -26,7 +27,7 @@ import type { PublishOutcome } from "../../transports/kit/transport.ts";
 import type { Connection } from "../connection/connection.ts";
 import type { Publishable } from "../delivery/companion_link.ts";
 import type { EventHub } from "../api/events.ts";
-import type { EncodedMessage } from "../api/internals.ts";
+import type { EncodedMessage, NewMessage } from "../api/internals.ts";
 import { type MessageDefinition, queueOf } from "../api/message.ts";
 import { activePlugins, type Plugin } from "../api/plugin.ts";
 import { Preparer, type PreparerEnvironment } from "./preparer.ts";
@@ -84,7 +85,7 @@ const MAX_CLOSE_WAIT_MS = 5_000;
  *   success, and plugins can see that nothing went out.
  */
 export interface StoreWrite {
-  (message: EncodedMessage): Promise<void | "unsent" | "send">;
+  (message: NewMessage): Promise<void | "unsent" | "send">;
   /** True for a write to a database. Marked fields then need encryption even on `memory()`. */
   readonly leavesProcess?: boolean;
 }
@@ -151,12 +152,13 @@ export class Publisher {
       const encoding = this.#preparer.prepare(message, data, options, deadline, isStoredOutside);
       // Await only if necessary, or a caller's synchronous transaction would end before the write.
       const encoded = encoding instanceof Promise ? await encoding : encoding;
-      if (writeToStore || plugins.length > 0) {
+      if (plugins.length > 0) {
         const [result] = await this.#sendThroughPlugins(plugins, [encoded], deadline, writeToStore);
         if (result!.status !== "confirmed") throw result!.error;
         return result!.id;
       }
       const { queue, outgoing, id } = this.#preparer.checkNew(encoded);
+      if (writeToStore && await store(writeToStore, encoded, encoded) !== "send") return id;
       const outcomes = await this.#send(queue, [outgoing], deadline);
       throwUnlessConfirmed(outcomes[0]!, queue);
       return id;
@@ -281,11 +283,10 @@ export class Publisher {
     writeToStore: StoreWrite,
     deadline: PublishDeadline,
   ): Promise<readonly PublishResult[]> {
-    const { queue, id, outgoing } = prepared;
-    const storeResult = await writeToStore({ queue, id, ...outgoing });
+    const storeResult = await store(writeToStore, prepared, encoded);
     if (storeResult === "send") return await this.#sendWithPublicErrors([prepared], deadline);
     encoded.isUnsent = storeResult === "unsent";
-    return [{ id, status: "confirmed" }];
+    return [{ id: prepared.id, status: "confirmed" }];
   }
 
   /** Sends messages, and converts each failure to the error that `publish` would throw. */
@@ -415,5 +416,18 @@ export class Publisher {
     if (!closeWait) return;
     const wasAwaited = closeWait.awaited.delete(deadline);
     if (wasAwaited && closeWait.awaited.size === 0) closeWait.resolve();
+  }
+}
+
+/** Starts a store's write synchronously, for the caller's transaction. It rejects with an `Error`. */
+async function store(
+  write: StoreWrite,
+  { queue, id, outgoing }: Prepared,
+  { urn }: Encoded,
+): ReturnType<StoreWrite> {
+  try {
+    return await write({ queue, id, urn: trimAscii(urn), ...outgoing });
+  } catch (thrown) {
+    throw asError(thrown);
   }
 }

@@ -45,7 +45,7 @@ export function defineCompanion(store: CompanionStore, options: CompanionOptions
   }
   const { name = store.processName } = checkOptions(options, { name: text });
   let attachedClients = 0;
-  const jobListeners: Link["jobListeners"] = new Map();
+  const jobs: Link["jobs"] = { listeners: new Map(), cancelCount: 0 };
   return {
     attach(client: object): object {
       attachedClients++;
@@ -57,7 +57,7 @@ export function defineCompanion(store: CompanionStore, options: CompanionOptions
         stopListening?.();
         attachedClients--;
         if (attachedClients === 0) await store.close?.();
-      }, jobListeners);
+      }, jobs);
     },
   };
 }

@@ -98,8 +98,13 @@ export class Link implements CompanionLink {
   readonly scheduler: Scheduler;
   /** Batches the store calls of many schedules. */
   readonly shared: ScheduleCalls;
-  /** Listeners for changes of job records, by id in the store. Shared by a companion's clients. */
-  readonly jobListeners: Map<string, Set<() => void>>;
+  /** What a companion's clients share about jobs. */
+  readonly jobs: {
+    /** Listeners for changes of job records, by id in the store. */
+    readonly listeners: Map<string, Set<() => void>>;
+    /** Grows whenever a job has been cancelled, so that workers distrust their earlier reads. */
+    cancelCount: number;
+  };
   /** Set by `Jobs`. `close` waits for it to remove the fallback timers of jobs sent directly. */
   jobSpares: { close(signal: AbortSignal): Promise<void> } | undefined;
   /** True on platforms where a client lives for one request. See `CompanionStore.isAtEdge`. */
@@ -121,9 +126,9 @@ export class Link implements CompanionLink {
     store: CompanionStore,
     processName: string | undefined,
     detach: () => Promise<void>,
-    jobListeners: Link["jobListeners"],
+    jobs: Link["jobs"],
   ) {
-    this.jobListeners = jobListeners;
+    this.jobs = jobs;
     this.host = host;
     this.#detach = detach;
     const names = new Names(host.transport);

@@ -12,9 +12,9 @@
  * Several messages can carry one id, for example if the outbox publishes a row twice. After a
  * cancel, a message's `created_at` shows whether it is a new job or a duplicate that must not run.
  *
- * A cancel can be too late once the job has its slot, or about half a round trip to the store
- * earlier if it comes from another process. If the handler has already returned, the record keeps
- * its result, unless the cancel made `next()` throw in the user's middleware.
+ * A cancel can be too late once the job has its slot. From another process, it can be too late up to
+ * two round trips to the store and 10 ms earlier; see `start_reads.ts`. If the handler has already
+ * returned, the record keeps its result, unless the cancel made `next()` throw in user middleware.
  *
  * A message from the outbox or another SDK does not change the record until it runs. If it reuses a
  * failed job's id, `result` and `cancel` can still find the failed job.
@@ -24,7 +24,7 @@
 
 import { projectionOf } from "../../core/projection.ts";
 import { decodeTimer } from "../companion/timers/timer.ts";
-import { type Groups, partIdsIn } from "./groups.ts";
+import { type Groups, type Part, partIdsIn } from "./groups.ts";
 import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import { belongsToOtherStart } from "./starts.ts";
@@ -32,8 +32,8 @@ import { belongsToOtherStart } from "./starts.ts";
 const MAX_CONCURRENT_DROPS = 10;
 
 /**
- * Cancels a job and its parts, to any depth. Returns true if the job had a record and was unfinished. If a call
- * fails partway, calling again completes it.
+ * Cancels a job and its parts, to any depth. Returns true if the job had a record and was
+ * unfinished. If a call fails partway, calling again completes it.
  */
 export async function cancelJob(records: Records, groups: Groups, id: string): Promise<boolean> {
   const { found: job, wasUnfinished } = await markCancelled(records, id);
@@ -52,21 +52,21 @@ export async function cancelJob(records: Records, groups: Groups, id: string): P
 async function cancelParts(records: Records, parent: JobRecord): Promise<void> {
   // Writes that pass the same object as their key may be batched into one call of the store.
   const batchKey = {};
-  const cancelledParents: (readonly [id: string, job: VersionedRecord])[] = [];
+  const cancelledParents: Part[] = [];
   for (let ids = partIdsIn(parent); ids.length > 0;) {
     const parts = await Promise.all(
-      ids.map(async (id) => [id, (await markCancelled(records, id, batchKey)).found] as const),
+      ids.map(async (id) => ({ id, ...(await markCancelled(records, id, batchKey)).found })),
     );
     for (const part of parts) {
-      const { group, state } = part[1].record!;
+      const { group, state } = part.record!;
       if (group && state === "cancelled") cancelledParents.push(part);
     }
-    ids = parts.flatMap(([, { record }]) => partIdsIn(record));
+    ids = parts.flatMap(({ record }) => partIdsIn(record));
   }
   // Their timers would otherwise stay until their deadlines. Each takes a call of its own.
   while (cancelledParents.length > 0) {
     const batch = cancelledParents.splice(0, MAX_CONCURRENT_DROPS);
-    await Promise.all(batch.map(([id, job]) => dropIfStillTimer(records, id, job)));
+    await Promise.all(batch.map((part) => dropIfStillTimer(records, part.id, part)));
   }
 }
 
@@ -200,5 +200,6 @@ async function markCancelled(
     undefined,
     batchKey,
   );
+  records.link.jobs.cancelCount++;
   return { found: job, wasUnfinished: original !== undefined && !isFinal(original.state) };
 }

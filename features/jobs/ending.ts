@@ -10,13 +10,7 @@
 
 import { markDropped } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
-import {
-  expiryOf,
-  isFinal,
-  MAX_ID_LENGTH,
-  type Retention,
-  toErrorFields,
-} from "./record_format.ts";
+import { expiryOf, isFinal, isUsableId, type Retention, toErrorFields } from "./record_format.ts";
 import type { Records } from "./record_store.ts";
 import { isOwnedBy } from "./split_messages.ts";
 import { belongsToOtherStart } from "./starts.ts";
@@ -47,7 +41,7 @@ export async function failJobOfMessage(
   retention?: Retention,
   batchKey?: object,
 ): Promise<boolean> {
-  if (id === "" || id.length > MAX_ID_LENGTH) return false;
+  if (!isUsableId(id)) return false;
   let [isSameJob, wasUnfinished] = [false, false];
   const job = await records.change(
     id,

@@ -1,7 +1,7 @@
 /**
  * Implements `Jobs.erase`, which removes results, progress and errors from the stored _records_ of
- * a job and its _parts_ (the jobs that it waits for), to any depth. The records themselves stay: without a
- * record, a cancelled job's message would run, and a done job's id could be used again.
+ * a job and its _parts_ (the jobs that it waits for), to any depth. The records themselves stay:
+ * without a record, a cancelled job's message would run, and a done job's id could be used again.
  *
  * A pending retry is dropped only when it is due, or by `bq timers drop`, so `erase` returns false
  * until then. If the message was removed without updating the record, as by a purge, the data is
@@ -85,7 +85,9 @@ async function eraseRecord(
   if (parentId !== undefined) parent ??= (await records.read(parentId)).record;
   const eraseIfFinal: Edit = (record) =>
     record && isFinal(record.state) ? { record: erased(record, parent, records.now()) } : undefined;
-  return (await records.change(id, eraseIfFinal, undefined, batchKey)).record;
+  const { record } = await records.change(id, eraseIfFinal, undefined, batchKey);
+  if (record?.state === "cancelled") records.link.jobs.cancelCount++;
+  return record;
 }
 
 /** A cancelled job's handler may be running until its message is gone, which `isDropped` shows. */

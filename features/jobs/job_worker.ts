@@ -36,8 +36,8 @@ import type { PartBuilder } from "./new_parts.ts";
 import {
   hasOutput,
   isFinal,
+  isUsableId,
   type JobRecord,
-  MAX_ID_LENGTH,
   type Retention,
   UNFINISHED_RETENTION_MS,
 } from "./record_format.ts";
@@ -89,7 +89,7 @@ export class JobWorker {
     retries: RetryRules,
     freeSlot: () => void,
   ): Promise<void> {
-    if (!hasUsableId(ctx)) return await next();
+    if (!isUsableId(ctx.messageId)) return await next();
     const run = await awaitStore(ctx, this.#beginRun(ctx));
     const { role, storedJob: { record } } = run;
     if (run.isSuperseded || role === "duplicate") return;
@@ -186,11 +186,12 @@ export class JobWorker {
   }
 
   #readBeforeRun(ctx: MessageContext): Promise<VersionedRecord> {
-    const waiting = this.#records.link.calls.answersInOrder ? ctx["~waitingJobs"] : undefined;
+    // One job's read can serve others only if the store's server does not depend on the caller.
+    const waiting = this.#records.link.calls.place && ctx["~waitingJobs"];
     if (waiting === undefined) return this.#records.read(ctx.messageId);
     const reads = this.#startReads.get(waiting) ?? new StartReads(this.#records, waiting);
     this.#startReads.set(waiting, reads);
-    return reads.read(ctx.messageId);
+    return reads.read({ id: ctx.messageId, delivery: ctx.delivery });
   }
 
   /** Replaces a cancelled record with a `waiting` one if this message is a new job with that id. */
@@ -262,7 +263,9 @@ export class JobWorker {
    * split job's message has failed.
    */
   async failed(error: unknown, ctx: MessageContext): Promise<boolean> {
-    if (!hasUsableId(ctx) || this.#deliveriesWithStoredFailure.has(ctx.delivery)) return true;
+    if (!isUsableId(ctx.messageId) || this.#deliveriesWithStoredFailure.has(ctx.delivery)) {
+      return true;
+    }
     const run = await awaitStore(ctx, this.#beginRun(ctx));
     if (run.isSuperseded) return true;
     await awaitStore(ctx, this.#finishJob(ctx, run, { state: "failed", failure: { error } }));
@@ -292,11 +295,6 @@ export class JobWorker {
       await this.#groups.expireParts(record, this.#retention).catch(() => {});
     }
   }
-}
-
-/** A message without a usable id still runs, but has no record. */
-function hasUsableId({ messageId }: MessageContext): boolean {
-  return messageId !== "" && messageId.length <= MAX_ID_LENGTH;
 }
 
 /** Returns the change to store after an attempt threw, or undefined if there is none. */

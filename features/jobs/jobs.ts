@@ -33,7 +33,7 @@ import { JobWorker, type RetryRules } from "./job_worker.ts";
 import { MessageEnds } from "./message_ends.ts";
 import { PartBuilder } from "./new_parts.ts";
 import { checkJobOptions, JobPublisher } from "./publishing.ts";
-import { MAX_ID_LENGTH, type Retention, statusOf } from "./record_format.ts";
+import { isUsableId, MAX_ID_LENGTH, type Retention, statusOf } from "./record_format.ts";
 import { Records } from "./record_store.ts";
 import { snapshotOf, withSnapshots } from "./snapshot.ts";
 import type {
@@ -560,6 +560,6 @@ export class Jobs {
 }
 
 function validateId(id: string): string {
-  if (typeof id === "string" && id !== "" && id.length <= MAX_ID_LENGTH) return id;
+  if (typeof id === "string" && isUsableId(id)) return id;
   return refuseOption("id", id, `a string of 1 to ${MAX_ID_LENGTH} characters`);
 }

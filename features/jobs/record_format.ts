@@ -120,6 +120,11 @@ export function recordIdOf(queue: string, id: string): string {
   return `${queue} ${id}`;
 }
 
+/** A message without a usable id still runs, but has no record. */
+export function isUsableId(id: string): boolean {
+  return id !== "" && id.length <= MAX_ID_LENGTH;
+}
+
 export function isFinal(state: JobState | undefined): boolean {
   return state === "done" || state === "failed" || state === "cancelled";
 }

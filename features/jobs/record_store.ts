@@ -231,11 +231,11 @@ export class Records {
 
   /** Tells this process about a stored write, and returns the record with its new version. */
   #announce(swap: TimerSwap, { record, timers = [] }: Write): VersionedRecord {
-    const { releaser, jobListeners } = this.link;
+    const { releaser, jobs } = this.link;
     const { id, version } = swap.timers[0]!;
     // The releaser is the loop that sends due timers to the broker. It may have to wake early.
     for (const timer of timers) releaser.stored(timer);
-    for (const listener of jobListeners.get(id) ?? []) listener();
+    for (const listener of jobs.listeners.get(id) ?? []) listener();
     // An edge function that only publishes is short-lived, so it leaves the sweep to workers.
     if (this.runsJobs || !this.link.isAtEdge) this.sweep();
     return { record, version };
@@ -251,7 +251,7 @@ export class Records {
    * function that unsubscribes.
    */
   listen(id: string, listener: () => void): () => void {
-    const listenersById = this.link.jobListeners;
+    const listenersById = this.link.jobs.listeners;
     const key = this.#toTimerId(id);
     const listeners = listenersById.get(key) ?? new Set();
     listenersById.set(key, listeners.add(listener));

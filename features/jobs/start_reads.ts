@@ -1,38 +1,39 @@
 /**
- * Reads a job's record just before its handler starts, to see whether the job was cancelled.
+ * Reads a job's record before its handler starts, to see whether the job was cancelled.
  *
- * The job's slot stands idle during that read, which normally also waits for the read before it. So
- * while jobs start in quick succession, a read for the messages that are next in line is kept in
- * flight. A job that gets its slot meanwhile _joins_ that read, and waits half a round trip on
- * average.
+ * The job's slot would stand idle during that read. So while jobs start in quick succession, the
+ * records of the next jobs are read early, many in one call. A job starts on an early read only if
+ * that read is _fresh_:
  *
- * A reply is never kept for later, or cancelled jobs would start. Every handler starts on a reply
- * that has just arrived. The store must also answer in order, so that a read in flight cannot be
- * older than a cancel that this process has completed.
+ * - It was sent at most two round trips and 10 ms ago. That limits how late a cancel from another
+ *   process can be.
+ * - No cancel has finished since through the same companion, so such a cancel is never missed.
  *
  * @module
  */
 
-import type { WaitingJobs } from "../../runtime/api/context.ts";
+import { sleep } from "../../internal/util/timeouts.ts";
+import type { WaitingJob, WaitingJobs } from "../../runtime/api/context.ts";
+import { isUsableId } from "./record_format.ts";
 import type { Records, StoredEntry, VersionedRecord } from "./record_store.ts";
 
 /** With a closer store, the extra reads would cost more than they save. */
 const MIN_ROUND_TRIP_MS = 1;
-/** Reading ahead pays only if this share of the slots comes free in a round trip. */
-const MIN_SHARE_OF_SLOTS = 1 / 8;
-/** A read is overdue after two round trips plus this margin. Its reply may then be old. */
-const OVERDUE_MARGIN_MS = 10;
-/** A read is sized by the number of jobs that started during each of this many earlier reads. */
-const RECENT_READS = 4;
+/** Reading early pays only if a slot takes a new job at least once in this many round trips. */
+const MAX_CYCLE_ROUND_TRIPS = 8;
+/** A read stays fresh for two round trips plus this margin. */
+const FRESH_MARGIN_MS = 10;
+/** Jobs are read if they should start within this share of the time that a read stays fresh. */
+const HORIZON_SHARE = 0.7;
+/** The next read follows when this share of the jobs within that horizon has started. */
+const REFILL_SHARE = 1 / 3;
 const MAX_READ_SIZE = 500;
-/** The weight of a new sample in the moving average of the time between two starts. */
-const SAMPLE_WEIGHT = 1 / 8;
-/** Caps a sample of that average, so that it recovers within a few starts after an idle time. */
-const MAX_GAP_SAMPLE = 4;
 
-interface ReadInFlight {
-  readonly ids: readonly string[];
-  readonly overdueAtMs: number;
+/** One call of the store, for the records of several jobs. */
+interface EarlyRead {
+  readonly sentAtMs: number;
+  /** The companion's count of finished cancels when the read was sent. */
+  readonly cancelCount: number;
   readonly reply: Promise<readonly (StoredEntry | undefined)[]>;
 }
 
@@ -40,13 +41,16 @@ interface ReadInFlight {
 export class StartReads {
   readonly #records: Records;
   readonly #waiting: WaitingJobs;
-  /** Set for as long as `#readAhead` runs. */
-  #inFlight: ReadInFlight | undefined;
-  /** The number of jobs that have started since `#inFlight` was sent. */
-  #startCount = 0;
+  /** Keyed by the delivery, because a later message with the same id needs a later read. */
+  readonly #earlyReads: WeakMap<object, readonly [EarlyRead, index: number]> = new WeakMap();
+  /** The time in which each slot starts one job. It is measured over one start for each slot. */
+  #cycleMs = Infinity;
+  /** The first jobs all start at once, so the first cycle is not measured. */
+  #cycleBeganAtMs = -Infinity;
+  #startsInCycle = 0;
   #lastStartAtMs = -Infinity;
-  /** The mean time between two starts, as a share of the longest gap at which reading ahead pays. */
-  #meanGap = MAX_GAP_SAMPLE;
+  /** Set while `#readAhead` runs. It resolves `due` once `startsLeft` more jobs have started. */
+  #refill: { startsLeft: number; readonly due: PromiseWithResolvers<void> } | undefined;
 
   constructor(records: Records, waiting: WaitingJobs) {
     this.#records = records;
@@ -54,52 +58,85 @@ export class StartReads {
   }
 
   /** Returns the record of a job that has just got its slot. */
-  read(id: string): Promise<VersionedRecord> {
+  read({ id, delivery }: WaitingJob): Promise<VersionedRecord> {
     const records = this.#records;
     const nowMs = records.clock.elapsed();
+    const early = this.#earlyReads.get(delivery);
+    this.#earlyReads.delete(delivery);
     this.#countStart(nowMs);
-    const inFlight = this.#inFlight;
-    const index = inFlight && nowMs < inFlight.overdueAtMs ? inFlight.ids.indexOf(id) : -1;
-    if (index >= 0) return inFlight!.reply.then((entries) => records.toRecord(entries[index]));
-    if (inFlight === undefined && this.#isWorthwhile) void this.#readAhead();
-    return records.read(id);
+    if (early === undefined || !this.#isFreshAt(early[0], nowMs)) return records.read(id);
+    return early[0].reply.then((entries) => records.toRecord(entries[early[1]]));
+  }
+
+  /** It follows the current round trip, because the first read also waits for the connection. */
+  get #freshMs(): number {
+    return 2 * this.#records.roundTripMs + FRESH_MARGIN_MS;
+  }
+
+  #isFreshAt({ sentAtMs, cancelCount }: EarlyRead, atMs: number): boolean {
+    return atMs - sentAtMs < this.#freshMs && cancelCount === this.#records.link.jobs.cancelCount;
   }
 
   #countStart(nowMs: number): void {
-    const longestGapMs = this.#records.roundTripMs /
-      (MIN_SHARE_OF_SLOTS * this.#waiting.concurrency);
-    const gap = longestGapMs > 0 ? (nowMs - this.#lastStartAtMs) / longestGapMs : Infinity;
-    this.#meanGap += (Math.min(gap, MAX_GAP_SAMPLE) - this.#meanGap) * SAMPLE_WEIGHT;
     this.#lastStartAtMs = nowMs;
-    this.#startCount++;
+    if (this.#startsInCycle++ === this.#waiting.concurrency) {
+      this.#cycleMs = nowMs - this.#cycleBeganAtMs;
+      this.#cycleBeganAtMs = nowMs;
+      this.#startsInCycle = 1;
+    }
+    if (this.#refill === undefined) {
+      if (this.#isWorthwhileAt(nowMs)) void this.#readAhead();
+    } else if (--this.#refill.startsLeft <= 0) this.#refill.due.resolve();
   }
 
-  get #isWorthwhile(): boolean {
-    return this.#records.roundTripMs >= MIN_ROUND_TRIP_MS && this.#meanGap <= 1;
+  #isWorthwhileAt(nowMs: number): boolean {
+    const { roundTripMs } = this.#records;
+    const cycleMs = Math.max(this.#cycleMs, nowMs - this.#lastStartAtMs);
+    return roundTripMs >= MIN_ROUND_TRIP_MS && cycleMs <= MAX_CYCLE_ROUND_TRIPS * roundTripMs;
   }
 
-  /** Sends one read after another, until jobs stop starting quickly or none is waiting. */
+  /** Keeps the next jobs' reads fresh, until jobs stop starting quickly or none is waiting. */
   async #readAhead(): Promise<void> {
     const records = this.#records;
-    const { concurrency } = this.#waiting;
-    const recentCounts = [Math.ceil(MIN_SHARE_OF_SLOTS * concurrency)];
+    const { clock } = records;
     try {
-      while (this.#isWorthwhile) {
-        // A job that is not in the read needs one of its own, so leave room for a busier round.
-        const size = Math.min(2 * Math.max(...recentCounts), concurrency, MAX_READ_SIZE);
-        const ids = this.#waiting.nextIds(size);
-        if (ids.length === 0) return;
-        const overdueAtMs = records.clock.elapsed() + 2 * records.roundTripMs + OVERDUE_MARGIN_MS;
-        this.#startCount = 0;
-        this.#inFlight = { ids, overdueAtMs, reply: records.readNow(ids) };
-        await this.#inFlight.reply;
-        recentCounts.unshift(this.#startCount);
-        recentCounts.splice(RECENT_READS);
+      for (let isRenewal = false; this.#isWorthwhileAt(clock.elapsed());) {
+        const cycles = HORIZON_SHARE * this.#freshMs / this.#cycleMs;
+        const count = Math.min(Math.ceil(cycles * this.#waiting.concurrency), MAX_READ_SIZE);
+        const jobs = this.#waiting.next(count);
+        if (jobs.length === 0) return;
+        const due = Promise.withResolvers<void>();
+        this.#refill = { startsLeft: REFILL_SHARE * jobs.length, due };
+        const sentAtMs = clock.elapsed();
+        await this.#readEarly(
+          isRenewal ? jobs : jobs.filter((job) => this.#needsRead(job, sentAtMs)),
+        );
+        // Equal jobs start in bursts. Renew an unused read, so that the next burst finds one.
+        const renewInMs = sentAtMs + this.#freshMs - records.roundTripMs - clock.elapsed();
+        isRenewal = this.#refill.startsLeft > 0 && !await sleep(clock, renewInMs, due.promise);
       }
     } catch {
-      // The jobs that have joined the read get its error.
+      // The jobs that rely on the read get its error.
     } finally {
-      this.#inFlight = undefined;
+      this.#refill = undefined;
     }
+  }
+
+  #needsRead({ delivery }: WaitingJob, nowMs: number): boolean {
+    const early = this.#earlyReads.get(delivery);
+    return early === undefined || !this.#isFreshAt(early[0], nowMs);
+  }
+
+  async #readEarly(waitingJobs: readonly WaitingJob[]): Promise<void> {
+    const records = this.#records;
+    const jobs = waitingJobs.filter(({ id }) => isUsableId(id));
+    if (jobs.length === 0) return;
+    const read: EarlyRead = {
+      sentAtMs: records.clock.elapsed(),
+      cancelCount: records.link.jobs.cancelCount,
+      reply: records.readNow(jobs.map(({ id }) => id)),
+    };
+    jobs.forEach(({ delivery }, index) => this.#earlyReads.set(delivery, [read, index]));
+    await read.reply;
   }
 }

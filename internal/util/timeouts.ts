@@ -62,8 +62,15 @@ export function sleep(
   if (!until || "aborted" in until) {
     return callAsPromise(() => clock.sleep(ms, until)).catch(() => {});
   }
-  const settled = until.then(() => true, () => true);
-  return withTimeout(ms, clock, undefined, (signal) => firstOf(settled, signal, () => false));
+  return new Promise((resolve) => {
+    const settled = new AbortController();
+    const wake = (): void => {
+      resolve(true);
+      settled.abort(null);
+    };
+    until.then(wake, wake);
+    if (ms < Infinity) void sleep(clock, ms, settled.signal).then(() => resolve(false));
+  });
 }
 
 /** The timeout of a call to a store is measured in steps of this length. See `withoutStalls`. */
@@ -169,7 +176,8 @@ export async function withTimeout<T>(
     const result = work(workAbort.signal);
     return await (late ? firstOf(result, workAbort.signal, () => throwError(late())) : result);
   } finally {
-    finished.abort();
+    // Without a reason, `abort` would build an exception.
+    finished.abort(null);
     stopListening();
   }
 }

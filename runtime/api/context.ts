@@ -144,8 +144,14 @@ export type BeforeMark = (isLast: boolean) => Promise<{ readonly later: Promise<
 export interface WaitingJobs {
   /** The worker's number of slots. */
   readonly concurrency: number;
-  /** Returns the ids of the jobs among the next `count` messages to start. */
-  nextIds(count: number): string[];
+  /** Returns the jobs among the next `count` messages to start. */
+  next(count: number): WaitingJob[];
+}
+
+/** A job's id, and the delivery that its run will have as `ctx.delivery`. */
+export interface WaitingJob {
+  readonly id: string;
+  readonly delivery: Delivery;
 }
 
 /** The controls that built-in middleware has over a run's slot. */

@@ -31,7 +31,7 @@ import type { Subscription } from "../../transports/kit/transport.ts";
 import { ActiveDelivery, type FinalFailure } from "../delivery/active_delivery.ts";
 import { BatchCall, type BatchOwner } from "../delivery/batch_call.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
-import type { HandlerContext, WaitingJobs } from "../api/context.ts";
+import type { HandlerContext, WaitingJob, WaitingJobs } from "../api/context.ts";
 import { SKIPPED } from "../delivery/companion_link.ts";
 import { thrownOutcome } from "../delivery/decide.ts";
 import type { Outcome } from "../delivery/decision.ts";
@@ -79,18 +79,18 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     this.reruns = new Reruns(env, parts, this);
     this.#waitingJobs = {
       concurrency: env.flow.concurrency,
-      nextIds: (count) =>
-        parts.backlog.nextToStart(count).flatMap((active) => this.#jobIdOf(active)),
+      next: (count) => parts.backlog.nextToStart(count).flatMap((active) => this.#jobOf(active)),
     };
   }
 
-  /** Returns a waiting job's id, or `[]` for any other message. Its run reuses the decoded body. */
-  #jobIdOf(active: ActiveDelivery): string | [] {
+  /** Returns a waiting job, or `[]` for any other message. Its run reuses the decoded body. */
+  #jobOf(active: ActiveDelivery): WaitingJob | [] {
     const examined = active.examined ?? orUndefined(() => examine(active.delivery, this.#env));
     // A handler for an unknown URN may still be added, so such a result is not kept.
     if (examined?.next.kind !== "dispatch") return [];
     active.examined = examined;
-    return examined.next.route.around === undefined ? [] : examined.message.messageId;
+    if (examined.next.route.around === undefined) return [];
+    return { id: examined.message.messageId, delivery: active.delivery };
   }
 
   /** Gives a handler slot to one delivery, or to the deliveries of a batch. */

@@ -179,12 +179,6 @@ export interface CompanionStore {
    */
   readonly place?: object | undefined;
   /**
-   * True if all calls share one connection to one server, which answers them in order.
-   *
-   * @internal
-   */
-  readonly "~answersInOrder"?: boolean;
-  /**
    * True if a write counts only once replicas have it. Reading it back then proves nothing, because
    * the master may be the only server that has it.
    *

@@ -15,9 +15,9 @@ import { FAILOVER_ADVICE } from "../../../internal/sql/failover.ts";
 import { isReadOnly } from "../../../internal/util/sql_errors.ts";
 import {
   callAsPromise,
+  listenForAbort,
   sleep,
   withoutStalls,
-  withTimeout,
 } from "../../../internal/util/timeouts.ts";
 import { isWorkerd } from "../../../internal/util/workerd.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
@@ -49,6 +49,7 @@ export class StoreCalls {
   readonly #closeController: AbortController = new AbortController();
   readonly #store: CompanionStore;
   readonly #host: CompanionHost;
+  readonly #clock: Clock;
   readonly #onTimerUse: (() => void) | undefined;
 
   /** @param onTimerUse Called after the client stores a timer or schedule, or claims timers. */
@@ -56,6 +57,7 @@ export class StoreCalls {
     this.#onTimerUse = onTimerUse;
     this.#store = store;
     this.#host = host;
+    this.#clock = withoutStalls(host.clock);
   }
 
   /** An ongoing failure. It may be set while `isDown` is false, as when the store is only full. */
@@ -77,11 +79,6 @@ export class StoreCalls {
    */
   get place(): object | undefined {
     return isWorkerd() ? undefined : this.#store.place;
-  }
-
-  /** True if a call's reply arrives before that of every later call, whoever makes it. */
-  get answersInOrder(): boolean {
-    return this.#store["~answersInOrder"] === true && this.place !== undefined;
   }
 
   /** True if finding an unconfirmed write in the store does not prove that it will last. */
@@ -107,23 +104,9 @@ export class StoreCalls {
     timeoutMs: number = CALL_TIMEOUT_MS,
   ): Promise<T> {
     const { closing } = this.#host;
-    const clock = withoutStalls(this.#host.clock);
-    const runWork = (callSignal: AbortSignal): Promise<T> =>
-      callAsPromise(() => work(this.#store, callSignal));
     try {
       this.#closeController.signal.throwIfAborted();
-      // The inner timeout aborts the store's signal. If the store has still not answered after the
-      // grace period, the outer timeout gives up, and it is unknown whether a write has happened.
-      const answer = await withTimeout(
-        timeoutMs + ABORT_GRACE_MS,
-        clock,
-        signal,
-        (outerSignal) => withTimeout(timeoutMs, clock, outerSignal, runWork),
-        () =>
-          new PublishUncertainError(
-            signal?.aborted ? "the call was aborted" : `no response within ${timeoutMs} ms`,
-          ),
-      );
+      const answer = await this.#withDeadline(work, signal, timeoutMs);
       this.#recordSuccess(kind);
       return answer;
     } catch (cause) {
@@ -133,6 +116,36 @@ export class StoreCalls {
       // A call that was aborted, or cut off by a shutdown, is no evidence of an outage.
       if (!signal?.aborted && !closing.aborted) this.#recordFailure(kind, error);
       throw error;
+    }
+  }
+
+  /**
+   * Aborts the store's signal at the timeout. If the store has still not answered after the grace
+   * period, or if the caller aborts, it is unknown whether a write has happened.
+   */
+  async #withDeadline<T>(
+    work: (store: CompanionStore, signal: AbortSignal) => Promise<T>,
+    callerSignal: AbortSignal | undefined,
+    timeoutMs: number,
+  ): Promise<T> {
+    const [call, ended] = [new AbortController(), new AbortController()];
+    const { promise: answer, resolve, reject } = Promise.withResolvers<T>();
+    const stopListening = listenForAbort([callerSignal], () => {
+      call.abort();
+      reject(new PublishUncertainError("the call was aborted"));
+    });
+    void sleep(this.#clock, timeoutMs, ended.signal).then(async () => {
+      if (ended.signal.aborted) return;
+      call.abort();
+      await sleep(this.#clock, ABORT_GRACE_MS, ended.signal);
+      reject(new PublishUncertainError(`no response within ${timeoutMs} ms`));
+    });
+    callAsPromise(() => work(this.#store, call.signal)).then(resolve, reject);
+    try {
+      return await answer;
+    } finally {
+      ended.abort(null);
+      stopListening();
     }
   }
 

@@ -41,13 +41,13 @@ class Scene {
   readonly far: Jobs;
   readonly #web: BabelQueue;
 
-  constructor(tripMs: number, answersInOrder: boolean) {
+  constructor(tripMs: number, isServerKnown: boolean) {
     const { clock } = this;
     const store = new MemoryCompanionStore();
     this.replyMs = tripMs / 2;
     const distantStore = new Proxy(store, {
-      get: (_, name: "find" | "~answersInOrder") => {
-        if (name === "~answersInOrder") return answersInOrder;
+      get: (_, name: "find" | "place") => {
+        if (name === "place") return isServerKnown ? store : undefined;
         if (typeof store[name] !== "function") return store[name];
         return async (...args: [string[]]) => {
           if (name === "find") this.readSizes.push(args[0].length);
@@ -100,10 +100,10 @@ class Scene {
 function sceneTest(
   name: string,
   body: (scene: Scene) => Promise<void>,
-  { tripMs = TRIP_MS, answersInOrder = true } = {},
+  { tripMs = TRIP_MS, isServerKnown = true } = {},
 ): void {
   test(name, async () => {
-    const scene = new Scene(tripMs, answersInOrder);
+    const scene = new Scene(tripMs, isServerKnown);
     await body(scene).finally(() => scene.close());
   });
 }
@@ -111,15 +111,17 @@ function sceneTest(
 const sum = (values: readonly number[]) => values.reduce((total, value) => total + value, 0);
 
 sceneTest(
-  "a free slot waits for less than a round trip, and the reads end with the jobs",
+  "a free slot hardly waits, a record is read about once, and the reads end with the jobs",
   async (scene) => {
     await scene.start(scene.shortJob);
     await scene.clock.advance(2_000);
 
     assert.equal(scene.started.length, JOB_COUNT);
-    const meanMs = sum(scene.slotWaitsMs) / scene.slotWaitsMs.length;
-    assert.ok(meanMs < TRIP_MS, `a slot waits for ${meanMs} ms`);
-    assert.ok(Math.max(...scene.readSizes) <= SLOTS, `the reads have ${scene.readSizes} ids`);
+    // Early reads begin once each slot has started two jobs.
+    const waitsMs = scene.slotWaitsMs.slice(3 * SLOTS);
+    const meanMs = sum(waitsMs) / waitsMs.length;
+    assert.ok(meanMs < 0.15 * TRIP_MS, `a slot waits for ${meanMs} ms`);
+    assert.ok(sum(scene.readSizes) <= 1.3 * JOB_COUNT, `the reads have ${scene.readSizes} ids`);
     const readCount = scene.readSizes.length;
     await scene.clock.advance(2_000);
     assert.equal(scene.readSizes.length, readCount);
@@ -128,7 +130,7 @@ sceneTest(
 
 for (
   const { what, options, jobMs } of [
-    { what: "a store that may answer out of order", options: { answersInOrder: false }, jobMs: 30 },
+    { what: "a store that may route by tenant", options: { isServerKnown: false }, jobMs: 30 },
     { what: "a store that is less than 1 ms away", options: { tripMs: 0.5 }, jobMs: 1 },
     // An eighth of the slots come free in a round trip only if a job and its read take eight trips.
     { what: "jobs that take 15 round trips", options: { tripMs: 10 }, jobMs: 150 },
@@ -160,6 +162,28 @@ sceneTest("a job does not start if its cancel has returned before it had a slot"
   assert.deepEqual(late, []);
   assert.ok(scene.started.length < JOB_COUNT, "no cancel came in time");
 });
+
+for (const canceller of ["near", "far"] as const) {
+  sceneTest(`an early read does not hide a cancel by the ${canceller} client`, async (scene) => {
+    const gate = Promise.withResolvers<void>();
+    let atGate = 0;
+    await scene.start(async (n) => {
+      if (n < 100) return await scene.shortJob(n);
+      atGate++;
+      await gate.promise;
+    });
+    while (atGate < SLOTS) await scene.clock.advance(1);
+    const cancels = Promise.all(
+      scene.ids.slice(100 + SLOTS).map((id) => scene[canceller].cancel(id)),
+    );
+    // Another process's cancel takes effect within two round trips and 10 ms.
+    const marginMs = canceller === "far" ? 2 * TRIP_MS + 10 : 0;
+    void cancels.then(() => marginMs > 0 && scene.clock.sleep(marginMs)).then(() => gate.resolve());
+    await scene.clock.advance(10_000);
+
+    assert.equal(scene.started.length, 100 + SLOTS);
+  });
+}
 
 sceneTest("a job does not join a read whose reply is overdue", async (scene) => {
   const gate = Promise.withResolvers<void>();

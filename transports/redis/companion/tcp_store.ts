@@ -52,11 +52,6 @@ export class RedisCompanionStore extends ScriptStore {
     return client === undefined || isPlainClient(client, PLAIN_CLIENTS) ? this : undefined;
   }
 
-  /** A pool of node-redis, which has `idleClients`, spreads calls over several connections. */
-  get "~answersInOrder"(): boolean {
-    return !("idleClients" in (this.#options.client ?? {}));
-  }
-
   onWarning(listener: (warning: StoreWarning) => void): () => void {
     if (this.#reportsWarnings) this.#warningListeners.add(listener);
     return () => void this.#warningListeners.delete(listener);

@@ -21,6 +21,8 @@
 export { allowUnencrypted } from "./allow_unencrypted.ts";
 export { AesGcmCipher, type AesKey, type Cipher, keyRing, type KeyRingOptions } from "./cipher.ts";
 export { DecryptError, InvalidKeySizeError, MalformedCiphertextError } from "../core/errors.ts";
+export { type Encryption, markSupportOf, type ToolContext } from "../runtime/api/marks.ts";
+export { listMarkedOutsidePlugins } from "./marked_keys.ts";
 export { type MarkedSchema, type SensitivePath, sensitivePaths } from "./marked_values.ts";
 export { audit, mask } from "./mask.ts";
 export { gdpr, type GdprOptions } from "./plugin.ts";

@@ -6,11 +6,12 @@
  */
 
 import type { JsonObject } from "../core/envelope.ts";
+import { getOwnMember } from "../core/exact_numbers.ts";
 import type { PublishChange, PublishContext } from "../runtime/api/plugin.ts";
 import type { EditableBody } from "../runtime/publish/body_change.ts";
 import type { Cipher } from "./cipher.ts";
 import { copyAsSent } from "./copy.ts";
-import { type MarkedValue, readField } from "./marked_values.ts";
+import { keysOf, type MarkedValue, readField, writeField } from "./marked_values.ts";
 import { outlineOf, replaceSpans, type Span } from "./outline.ts";
 import type { PayloadPosition } from "./places.ts";
 import { encryptFields } from "./protect.ts";
@@ -28,16 +29,32 @@ interface ClientContext extends PublishContext {
   "~editableBody"?(context: PublishContext): EditableBody | undefined;
 }
 
-/** Takes a snapshot of a message's data, whose place is `root`. */
-export function outgoingDataOf(message: ClientContext, root: PayloadPosition): OutgoingData {
-  const body = message["~editableBody"]?.(message);
-  return body ? fromBody(body, root) : fromCopy(copyAsSent(message.data));
+/**
+ * Takes a snapshot of a message's data, whose place is `root`.
+ *
+ * @param exact The same data with exact numbers, whose literals the ciphertexts keep.
+ */
+export function outgoingDataOf(
+  message: ClientContext,
+  root: PayloadPosition,
+  exact?: JsonObject,
+): OutgoingData {
+  const body = exact === undefined && message["~editableBody"]?.(message);
+  return body ? fromBody(body, root) : fromCopy(copyAsSent(message.data), exact);
 }
 
-function fromCopy(data: JsonObject): OutgoingData {
+function fromCopy(data: JsonObject, exact: JsonObject | undefined): OutgoingData {
   return {
     data,
-    encrypt: (fields, cipher) => encryptFields(fields, cipher).then(() => ({ data })),
+    encrypt(fields, cipher): Promise<PublishChange> {
+      for (const field of exact === undefined ? [] : fields) {
+        writeField(
+          field,
+          keysOf(field).map(String).reduce(getOwnMember, exact) ?? readField(field),
+        );
+      }
+      return encryptFields(fields, cipher).then(() => ({ data }));
+    },
   };
 }
 

@@ -18,16 +18,12 @@
 import { catchRejection } from "../core/thrown.ts";
 import { Once } from "../core/once.ts";
 import { BabelQueueError, DependencyError } from "../core/errors.ts";
+import { parseWithLiterals } from "../core/exact_numbers.ts";
 import { DEFAULT_LIMITS } from "../core/limits.ts";
 import { type HandlerContext, MessageContext } from "../runtime/api/context.ts";
-import { markRole, type MessageOrigin } from "../runtime/api/marks.ts";
+import { markRole, type MessageOrigin, type ToolContext } from "../runtime/api/marks.ts";
 import type { MessageDefinition } from "../runtime/api/message.ts";
-import {
-  markBuiltInMiddleware,
-  type Plugin,
-  type PublishChange,
-  type PublishContext,
-} from "../runtime/api/plugin.ts";
+import { markBuiltInMiddleware, type Plugin, type PublishChange } from "../runtime/api/plugin.ts";
 import { repeatCheck } from "../runtime/api/repeated_plugins.ts";
 import { isObject } from "../features/schema/json_schema.ts";
 import {
@@ -49,6 +45,7 @@ import { isMarked } from "./definition_marks.ts";
 import { createErrorCleaner } from "./delivery_errors.ts";
 import { findHiddenFields, mayHideFields } from "./hidden_fields.ts";
 import { OutageAwareCipher } from "./key_service.ts";
+import { listMarkedKeys } from "./marked_keys.ts";
 import {
   keysOf,
   type MarkedSchema,
@@ -56,6 +53,7 @@ import {
   markedValues,
   pathOf,
   refuseFaults,
+  writeField,
 } from "./marked_values.ts";
 import { outgoingDataOf } from "./outgoing_data.ts";
 import { Marks } from "./places.ts";
@@ -220,18 +218,22 @@ export function gdpr(
     }
   };
 
-  const decryptAndHandle = async (
-    ctx: HandlerContext,
-    next: (data?: unknown) => Promise<void>,
-  ): Promise<void> => {
-    const marks = await loadMarks(ctx.urn);
-    deliveryMarksByUrn.set(ctx.urn, marks);
+  const loadMarksToDecrypt = async (urn: string): Promise<Marks | undefined> => {
+    const marks = await loadMarks(urn);
+    deliveryMarksByUrn.set(urn, marks);
     // Our schema may misspell a mark that is correct in the producer's copy. The handler would then
     // get ciphertext. The message is not at fault, and a `DependencyError` costs it no attempt.
     const misspeltMark = marks?.faults.find(({ kind }) => kind === "misspelt");
-    if (misspeltMark) {
-      throw new DependencyError(`Cannot decrypt '${ctx.urn}': in its schema, ${misspeltMark.text}`);
-    }
+    if (misspeltMark === undefined) return marks;
+    throw new DependencyError(`Cannot decrypt '${urn}': in its schema, ${misspeltMark.text}`);
+  };
+
+  const decryptAndHandle = async (
+    ctx: HandlerContext & ToolContext<unknown>,
+    next: (data?: unknown) => Promise<void>,
+  ): Promise<void> => {
+    if (ctx["~tool"]) return await next(await ctx["~tool"](plugin, ctx as never));
+    const marks = await loadMarksToDecrypt(ctx.urn);
     const checkDecrypted = (data: unknown): Promise<void> | undefined =>
       checkDelivery({ urn: ctx.urn, origin: originOf(ctx), plugin, marks, readData: () => data });
     if (marks?.root === undefined || !isObject(ctx.data)) {
@@ -239,7 +241,7 @@ export function gdpr(
       if (pendingCheck) await pendingCheck;
       return await next();
     }
-    // The command-line tool also calls this middleware, with a minimal context and no worker.
+    // A plugin that wraps this one may pass a context of its own.
     const workerCtx = ctx instanceof MessageContext ? ctx : undefined;
     // Decrypt a copy, so that `ctx.envelope.data` stays encrypted.
     const data = deepCopy(ctx.data);
@@ -254,7 +256,7 @@ export function gdpr(
       // The keys for concurrency, rate limits and idempotency were computed from the encrypted
       // payload. This throws if the plaintext gives other keys.
       if (hasDecrypted) workerCtx?.checkKeys(data, () => decryptedFieldsOf(marks, decryption));
-      // Keep the decrypted values out of later errors. The command-line tool's context has
+      // Keep the decrypted values out of later errors. A wrapper's context may have
       // `cleanErrors` too, so this does not use `workerCtx`.
       (ctx as Partial<Pick<MessageContext, "cleanErrors">>).cleanErrors?.(
         createErrorCleaner(marks, decryption, () => ctx.envelope.data),
@@ -270,12 +272,11 @@ export function gdpr(
     await next(deepCopy(data));
   };
 
-  /** Returns the change that encrypts the marked fields, or undefined if there are no marks. */
-  const encryptPayload = async (message: PublishContext): Promise<PublishChange | undefined> => {
+  const encryptPayload: PluginEncryption["encrypt"] = async (message, exact) => {
     const { urn } = message;
     const marks = await loadMarks(urn);
     if (marks !== undefined) refuseFaults(marks.faults, `publish '${urn}'`);
-    const outgoing = marks?.root && outgoingDataOf(message, marks.root);
+    const outgoing = marks?.root && outgoingDataOf(message, marks.root, exact);
     const escapedFields: MarkedValue[] = [];
     const fields = markedValues(marks?.root, outgoing?.data, false, (field) => {
       if (hasUndeclaredShape(field, marks!.graph)) escapedFields.push(field);
@@ -289,6 +290,8 @@ export function gdpr(
 
   const turns = new PublishTurns();
   const publish: NonNullable<Plugin["publish"]> = async (message, next) => {
+    const tool = (message as ToolContext<PublishChange | undefined>)["~tool"];
+    if (tool) return await next(await tool(plugin, message));
     const turn = turns.take(message);
     const slots = CallSlots.of(message.signal);
     let sending: Promise<string>;
@@ -331,6 +334,29 @@ export function gdpr(
       const marks = await loadMarks(urn);
       await checkPublish({ urn, origin, plugin, marks, readData: () => data }, []);
     },
+    cipher,
+    listMarked: async (urn, data) => {
+      const marks = await loadMarks(urn);
+      const keys = encrypt && marks ? listMarkedKeys(urn, data, marks) : [];
+      return marks?.root && keys;
+    },
+    encrypt: encryptPayload,
+    decrypt: async (urn, data) => {
+      const marks = await loadMarksToDecrypt(urn);
+      if (marks?.root === undefined) return undefined;
+      const exact = deepCopy(data);
+      const decryption = await decryptFields(
+        exact,
+        marks,
+        outageAwareCipher.forMessage(),
+        DEFAULT_LIMITS,
+        { acceptClear },
+      );
+      for (const [field, json] of decryption.decryptedJson) {
+        writeField(field, parseWithLiterals(json));
+      }
+      return { exact, redact: createErrorCleaner(marks, decryption, () => data) };
+    },
   };
 
   const setup: GdprSetup = {
@@ -341,7 +367,7 @@ export function gdpr(
 
   return {
     name: "gdpr",
-    ...markRole({ encryption: plugin, cipher }),
+    ...markRole({ encryption: plugin }),
     // If a client gets this plugin twice, `watchRepeat` compares the two setups, and refuses to
     // encrypt a field twice with the same key.
     ...repeatCheck({ factory: "gdpr", setup, watch: watchRepeat, refuses: true }),

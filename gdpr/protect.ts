@@ -170,6 +170,8 @@ export interface DecryptionResult {
   readonly values: readonly MarkedValue[];
   /** The subset of `values` that arrived unencrypted. */
   readonly clear: readonly MarkedValue[];
+  /** The JSON text of each value that was decrypted. */
+  readonly decryptedJson: ReadonlyMap<MarkedValue, string>;
   /** Returns the plaintext values for redaction, even if a handler has since changed its data. */
   readonly getPlaintexts: () => unknown[];
 }
@@ -228,7 +230,7 @@ export async function decryptFields(
   // far less memory than a copy. Clear values have no such text, and must be copied.
   const clearCopies = clearFields.map((value) => structuredClone(readField(value)));
   const recall = (): unknown[] => [...clearCopies, ...Array.from(decryptedJson.values(), parse)];
-  return { values: outermostFields, clear: clearFields, getPlaintexts: recall };
+  return { values: outermostFields, clear: clearFields, decryptedJson, getPlaintexts: recall };
 }
 
 /**

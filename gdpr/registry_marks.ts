@@ -12,12 +12,15 @@ import { Marks } from "./places.ts";
 
 const marksBySchema: WeakMap<JsonSchema, Marks> = new WeakMap();
 
+/** Returns the analysis of one of the registry's schemas. */
+export function marksOfRegistry(schema: JsonSchema): Marks {
+  if (!marksBySchema.has(schema)) marksBySchema.set(schema, new Marks(schema));
+  return marksBySchema.get(schema)!;
+}
+
 /** Returns the values of a payload that any of the registry's schemas marks. */
 export function registryValues(schemas: readonly JsonSchema[], data: unknown): MarkedValue[] {
-  return schemas.flatMap((schema) => {
-    if (!marksBySchema.has(schema)) marksBySchema.set(schema, new Marks(schema));
-    return markedValues(marksBySchema.get(schema)!.root, data);
-  });
+  return schemas.flatMap((schema) => markedValues(marksOfRegistry(schema).root, data));
 }
 
 /**

@@ -12,14 +12,10 @@ import type { JsonObject } from "@bq/core";
 import { type FoundMessage, planDrop, planEdit, planRedrive } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { loadApplication } from "../setup/application.ts";
-import { schemasWithKnownMarks } from "../setup/known_marks.ts";
+import { encrypt, withDecrypted } from "../setup/encryption.ts";
 import { examples, repeated } from "../terminal/arguments.ts";
 import { confirmBrowseForPlan } from "../steps/consent.ts";
-import {
-  assertKeepsCiphertexts,
-  assertNoClearMarks,
-  assertNoClearText,
-} from "../files/clear_text.ts";
+import { assertEditKeepsEncryption } from "../files/clear_text.ts";
 import { parseEditOptions } from "../files/data_changes.ts";
 import { UsageError } from "../terminal/exit.ts";
 import {
@@ -140,26 +136,22 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
         warn,
       );
       const application = await loadApplication(session);
-      const { cipher } = await session.config();
+      const { plugins, gdprPlugins } = application;
       // Decrypts, edits, validates and re-encrypts one payload. The edit must not silently replace
       // an encrypted value with plaintext, unless the user passed `--not-encrypted`.
       const change = (data: JsonObject, { urn, body }: FoundMessage): Promise<JsonObject> =>
-        application.withDecrypted(urn, data, async (decrypted, withLiterals) => {
-          const exactDecrypted = await withLiterals();
-          const exactEdited = applyEdits(withAllLiterals(exactDecrypted, body));
+        withDecrypted(gdprPlugins, urn, data, async ({ data: decrypted, exact, encryptions }) => {
+          const exactEdited = applyEdits(withAllLiterals(exact, body));
           const edited = withParsedNumbers(exactEdited);
           await application.check(urn, edited);
-          const stored = await application.encrypt(urn, edited, exactEdited);
-          const stages = { original: data, decrypted, edited, stored };
-          const exactStored = restoreLiterals(stored, exactEdited);
-          if (options.notEncrypted) return exactStored;
-          if (cipher !== undefined) await assertKeepsCiphertexts(stages, cipher);
-          assertNoClearText(stages);
-          const definition = application.definitionOf(urn);
-          for (const schema of await schemasWithKnownMarks(urn, application.plugins, definition)) {
-            assertNoClearMarks(stages, schema);
+          const stored = await encrypt(gdprPlugins, urn, edited, exactEdited);
+          if (!options.notEncrypted) {
+            await assertEditKeepsEncryption(
+              { original: data, decrypted, edited, stored },
+              { urn, definition: application.definitionOf(urn), plugins, encryptions },
+            );
           }
-          return exactStored;
+          return restoreLiterals(stored, exactEdited);
         });
       await write(session, options, {
         id,

@@ -8,6 +8,7 @@
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { type Application, loadApplication } from "../setup/application.ts";
 import { rehearsePublish } from "../setup/dry_run.ts";
+import { encrypt } from "../setup/encryption.ts";
 import { durationMs, examples, instant, repeated } from "../terminal/arguments.ts";
 import { parseNameValue, readJsonArgument } from "../files/data_changes.ts";
 import { UsageError } from "../terminal/exit.ts";
@@ -59,7 +60,7 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       if (dryRun) {
         await rehearsePublish(application, urn, data, limits);
         // Encrypt and discard the result, so that a dry run also reports encryption errors.
-        await application.encrypt(urn, data, exactData);
+        await encrypt(application.gdprPlugins, urn, data, exactData);
         if (out.json) return out.jsonLine({ urn, dryRun });
         return out.line(`${await describeValidation(application, urn)} Nothing was sent.`);
       }

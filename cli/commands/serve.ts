@@ -5,7 +5,7 @@
  * @module
  */
 
-import type { BabelQueue, JsonObject } from "@bq/core";
+import type { BabelQueue } from "@bq/core";
 import { type CommandUnknownOpts, InvalidArgumentError } from "@commander-js/extra-typings";
 import { loadApplication } from "../setup/application.ts";
 import { examples } from "../terminal/arguments.ts";
@@ -49,9 +49,6 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
       }
       const metricsToken = readMetricsToken(session);
       const application = await loadApplication(session);
-      // Rejects a payload that is invalid, or that has plaintext in a field that must be encrypted.
-      const check = (urn: string, data: unknown): Promise<void> =>
-        application.checkStored(urn, data as JsonObject);
       const queueScope = await session.queues(namedQueues);
       session.guessCompanion();
       const bq = await session.client();
@@ -67,7 +64,7 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
       await runInspector(session, bq, {
         ...options,
         ...queueScope,
-        check,
+        application,
         label,
         metricsToken,
         guessesCompanion,

@@ -1,26 +1,39 @@
 /**
- * Finds the fields in which an edit of a dead letter would replace ciphertext with clear text.
+ * Refuses an edit of a dead letter that would store personal data as clear text. `bq dlq edit`,
+ * `bq serve` and a mounted inspector all call `assertEditKeepsEncryption`.
  *
- * An edit is refused if the config's `cipher` decrypts the old value, or if a field seems to lose
- * its encryption, as with a `<customer>:<base64>` value or a plugin with `encrypt: false`.
- * So is new clear text in a field that a schema marks, or that looks encrypted in an array's other
- * items.
- * `--not-encrypted` skips these checks, for a value that is only a key or a token.
+ * The exact rule is that no marked field gets a new clear value. The tool may not know the schema,
+ * so an edit is also refused if a cipher decrypts a value that it replaces, or if a field seems to
+ * lose its encryption, as with a `<customer>:<base64>` value or a plugin with `encrypt: false`.
  *
  * @module
  */
 
-import { DependencyError, type JsonObject } from "@bq/core";
-import { type Cipher, mask } from "@bq/core/gdpr";
-import type { JsonSchema } from "@bq/core/schema";
-import { isContainer } from "../text/exact_numbers.ts";
+import {
+  DependencyError,
+  type JsonObject,
+  type MessageDefinition,
+  type Middleware,
+  type Plugin,
+} from "@bq/core";
+import { type Encryption, listMarkedOutsidePlugins } from "@bq/core/gdpr";
+import { getOwnMember } from "@bq/core/operations";
 import { arrayValuesByField, type Position, positionIn, ROOT, walk } from "../text/fields.ts";
 import { jsonText } from "../text/printable.ts";
 import { isCiphertext } from "../text/secrets.ts";
 
+/** What says which fields of a message are encrypted. */
+export interface EditRules {
+  readonly urn: string;
+  readonly definition: MessageDefinition<unknown, unknown> | undefined;
+  readonly plugins: readonly (Plugin | Middleware)[];
+  readonly encryptions: readonly Encryption[];
+}
+
 /** The versions that a payload, or one of its fields, goes through during an edit. */
 export interface EditStages<Value = JsonObject> {
   readonly original: Value;
+  /** `original` as the edit saw it. The inspector does not decrypt it. */
   readonly decrypted: Value;
   readonly edited: Value;
   /** `edited`, with its marked fields encrypted. */
@@ -32,23 +45,78 @@ interface Replacement extends EditStages<unknown>, Position {
   readonly original: string;
 }
 
+interface Located {
+  readonly value: unknown;
+  readonly at: Position;
+}
+
 /** A checksum such as `sha256:<base64>` has the same form as a ciphertext with a key id. */
 const CHECKSUM_PREFIX = /^(hmac-?)?(sha|blake)-?\d[\w-]*:/i;
 
-/** Throws if the cipher decrypts an old value that the edit would store as clear text. */
-export async function assertKeepsCiphertexts(stages: EditStages, cipher: Cipher): Promise<void> {
+const ADVICE = "Use 'bq dlq edit' with a config that encrypts the field, or with --not-encrypted " +
+  "if clear text is intended";
+
+/** Throws if an edit would store clear text in a field that is, or seems to be, encrypted. */
+export async function assertEditKeepsEncryption(
+  stages: EditStages,
+  rules: EditRules,
+): Promise<void> {
+  await assertNoClearMarks(stages, rules);
+  for (const { encrypts, cipher } of rules.encryptions) {
+    if (encrypts) await assertKeepsCiphertexts(stages, cipher);
+  }
+  assertNoClearText(stages);
+}
+
+/** Throws if the edit puts a new, unencrypted value into a marked field. */
+async function assertNoClearMarks(
+  { original, edited, stored }: EditStages,
+  { urn, definition, plugins, encryptions }: EditRules,
+): Promise<void> {
+  const origin = { definition, plugins: plugins.filter((plugin) => typeof plugin !== "function") };
+  const listMarked = async (data: JsonObject) => {
+    const lists = await Promise.all(encryptions.map((role) => role.listMarked(urn, data)));
+    const others = listMarkedOutsidePlugins(urn, data, origin, lists.some(Boolean));
+    return [
+      ...lists.flatMap((list) => list ?? []).map((keys) => ({
+        ...locate(data, keys),
+        hasCipher: true,
+      })),
+      ...others.map((keys) => ({ ...locate(data, keys), hasCipher: false })),
+    ];
+  };
+  const editedValues = valuesIn(edited);
+  // Only where no plugin has the cipher does a value's form count as proof of encryption.
+  const suspects = (await listMarked(stored)).filter(({ value, hasCipher }) =>
+    isUnencrypted(value, editedValues) && (hasCipher || !looksEncrypted(value))
+  );
+  if (suspects.length === 0) return;
+  const keyOf = ({ value, at }: Located): string => `${at.field}=${jsonText(value)}`;
+  const oldKeys = new Set((await listMarked(original)).map(keyOf));
+  const clear = suspects.find((suspect) => !oldKeys.has(keyOf(suspect)));
+  if (clear === undefined) return;
+  throw new Error(
+    `Cannot change ${clear.at.path}: its schema marks the field for encryption, but this edit ` +
+      `would store it as clear text. ${ADVICE}`,
+  );
+}
+
+/** Throws if the cipher decrypts a replaced value. Its ciphertexts need not look like Base64. */
+async function assertKeepsCiphertexts(
+  stages: EditStages,
+  cipher: Encryption["cipher"],
+): Promise<void> {
   for (const { path, original, stored } of findReplacements(stages, ROOT)) {
     if (!await canDecrypt(cipher, original) || await canDecrypt(cipher, stored)) continue;
     throw new Error(
-      `Cannot change ${path}: the value is encrypted, but the config's schemas do not mark the ` +
-        "field, so the new value would be stored as clear text. Add this message's schema to the " +
-        "config, or pass --not-encrypted",
+      `Cannot change ${path}: the value is encrypted, but no known schema marks the field, so ` +
+        `the new value would be stored as clear text. ${ADVICE}`,
     );
   }
 }
 
 /** Throws if a field seems to lose its encryption. */
-export function assertNoClearText(stages: EditStages): void {
+function assertNoClearText(stages: EditStages): void {
   // Without a schema for the URN, nothing tells a ciphertext from a token that resembles one.
   const hasMarks = stages.decrypted !== stages.original;
   const mayBeCiphertext = (value: unknown): boolean =>
@@ -65,37 +133,17 @@ export function assertNoClearText(stages: EditStages): void {
   const clear = suspects.find(({ field, stored }) => !oldValues.get(field)?.includes(stored));
   if (clear === undefined) return;
   throw new Error(
-    `${clear.path} looks encrypted, and this edit would store it as clear text. Use ` +
-      "'bq dlq edit' with a config that encrypts the field, or with --not-encrypted if clear " +
-      "text is intended",
+    `${clear.path} looks encrypted, and this edit would store it as clear text. ${ADVICE}`,
   );
 }
 
-/** Throws if the edit puts a new, unencrypted value into a field that `schema` marks. */
-export function assertNoClearMarks(
-  { original, edited, stored }: EditStages,
-  schema: JsonSchema,
-): void {
-  const keyOf = (value: unknown, { field }: Position): string => `${field}=${jsonText(value)}`;
-  const oldKeys = new Set(
-    findMasked(original, mask(original, schema), ROOT).map(([value, at]) => keyOf(value, at)),
-  );
-  const editedValues = valuesIn(edited);
-  for (const [value, at] of findMasked(stored, mask(stored, schema), ROOT)) {
-    if (!isClear(value, editedValues) || oldKeys.has(keyOf(value, at))) continue;
-    throw new Error(
-      `Cannot change ${at.path}: its schema marks the field for encryption, but the config does ` +
-        "not encrypt it. Use a config whose 'cipher' and 'schemas' cover the field, or pass " +
-        "--not-encrypted",
-    );
-  }
-}
-
-/** Returns the marked values, which are those that `mask` has replaced. */
-function findMasked(value: unknown, masked: unknown, at: Position): [unknown, Position][] {
-  if (!isContainer(masked)) return masked === value ? [] : [[value, at]];
-  return Object.entries(masked).flatMap(([name, member]) =>
-    findMasked(memberOf(value, name), member, positionIn(value, at, name))
+function locate(data: JsonObject, keys: readonly (string | number)[]): Located {
+  return keys.map(String).reduce<Located>(
+    ({ value, at }, name) => ({
+      value: getOwnMember(value, name),
+      at: positionIn(value, at, name),
+    }),
+    { value: data, at: ROOT },
   );
 }
 
@@ -104,9 +152,8 @@ function valuesIn(data: JsonObject): Set<unknown> {
 }
 
 /** Tests a value that is about to be stored. A string that the edit did not write is a ciphertext. */
-function isClear(value: unknown, editedValues: ReadonlySet<unknown>): boolean {
-  const isNewlyEncrypted = typeof value === "string" && !editedValues.has(value);
-  return value !== null && !isNewlyEncrypted && !looksEncrypted(value);
+function isUnencrypted(value: unknown, editedValues: ReadonlySet<unknown>): boolean {
+  return value !== null && (typeof value !== "string" || editedValues.has(value));
 }
 
 /** Finds clear values in arrays whose _siblings_, the old items' values, were all encrypted. */
@@ -127,7 +174,9 @@ function findClearSiblings(
   const editedValues = valuesIn(edited);
   return [...walk(stored)].flatMap(([value, at]) => {
     const hasEncryptedSiblings = siblingGroupsOf(at).some((group) => isEncryptedByGroup.get(group));
-    return hasEncryptedSiblings && isClear(value, editedValues) ? { ...at, stored: value } : [];
+    const isClear = hasEncryptedSiblings && isUnencrypted(value, editedValues) &&
+      !looksEncrypted(value);
+    return isClear ? { ...at, stored: value } : [];
   });
 }
 
@@ -150,16 +199,11 @@ function findReplacements(stages: EditStages<unknown>, at: Position): Replacemen
   return Object.entries(original ?? {}).flatMap(([name, member]) =>
     findReplacements({
       original: member,
-      decrypted: memberOf(decrypted, name),
-      edited: memberOf(edited, name),
-      stored: memberOf(stored, name),
+      decrypted: getOwnMember(decrypted, name),
+      edited: getOwnMember(edited, name),
+      stored: getOwnMember(stored, name),
     }, positionIn(original, at, name))
   );
-}
-
-function memberOf(value: unknown, name: string): unknown {
-  if (typeof value !== "object" || value === null || !Object.hasOwn(value, name)) return undefined;
-  return (value as JsonObject)[name];
 }
 
 /** Recognizes a ciphertext by its form, also after a key id, as in `<customer>:<base64>`. */
@@ -168,7 +212,7 @@ function looksEncrypted(value: unknown): boolean {
   return isCiphertext(value.slice(value.lastIndexOf(":") + 1));
 }
 
-async function canDecrypt(cipher: Cipher, value: unknown): Promise<boolean> {
+async function canDecrypt(cipher: Encryption["cipher"], value: unknown): Promise<boolean> {
   if (typeof value !== "string") return false;
   try {
     await cipher.decrypt(value);

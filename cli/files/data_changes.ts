@@ -7,19 +7,18 @@
  */
 
 import type { BabelQueueOptions, JsonObject } from "@bq/core";
-import { mergePatch } from "@bq/core/operations";
-import { hasTooManyValues, readJsonFile } from "@bq/core/transport";
-import { UsageError } from "../terminal/exit.ts";
-import { readErrorThrower, readText } from "./files.ts";
-import type { Io } from "../terminal/io.ts";
 import {
   getOwnMember,
   isContainer,
   mapMembers,
-  parseKeepingLiterals,
+  mergePatch,
   parseWithLiterals,
-  withParsedNumbers,
-} from "../text/exact_numbers.ts";
+} from "@bq/core/operations";
+import { hasTooManyValues, readJsonFile } from "@bq/core/transport";
+import { UsageError } from "../terminal/exit.ts";
+import { readErrorThrower, readText } from "./files.ts";
+import type { Io } from "../terminal/io.ts";
+import { parseKeepingLiterals, withParsedNumbers } from "../text/exact_numbers.ts";
 import { jsonText } from "../text/printable.ts";
 import { MASK } from "../text/secrets.ts";
 import { isWindows, shellWord } from "../text/shell.ts";

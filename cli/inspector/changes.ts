@@ -13,14 +13,15 @@
  */
 
 import { BabelQueueError, type JsonObject } from "@bq/core";
-import { type FoundMessage, mergePatch } from "@bq/core/operations";
-import { messageOf } from "@bq/core/transport";
 import {
+  type FoundMessage,
   isContainer,
   mapMembers,
+  mergePatch,
   parseWithLiterals,
-  withAllLiterals,
-} from "../text/exact_numbers.ts";
+} from "@bq/core/operations";
+import { messageOf } from "@bq/core/transport";
+import { withAllLiterals } from "../text/exact_numbers.ts";
 import { arrayValuesByField, type Position, positionIn, ROOT, walk } from "../text/fields.ts";
 import { jsonText } from "../text/printable.ts";
 import { isCiphertext, MASK } from "../text/secrets.ts";

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { getOwnMember, isContainer } from "../text/exact_numbers.ts";
+import { getOwnMember, isContainer } from "@bq/core/operations";
 import { jsonText } from "../text/printable.ts";
 import { maskEncryptedText } from "../text/secrets.ts";
 

@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { BabelQueue, JsonObject } from "@bq/core";
+import type { JsonObject } from "@bq/core";
 import {
   type EditOptions,
   type Plan,
@@ -12,9 +12,9 @@ import {
   type PlanRedriveOptions,
 } from "@bq/core/operations";
 import { messageOf } from "@bq/core/transport";
-import { assertNoClearText } from "../files/clear_text.ts";
-import { Application } from "../setup/application.ts";
-import { cipherOf } from "../setup/encrypted_numbers.ts";
+import { assertEditKeepsEncryption } from "../files/clear_text.ts";
+import { isGdprPlugin, withDecrypted } from "../setup/encryption.ts";
+import { withParsedNumbers } from "../text/exact_numbers.ts";
 import { parseEdit } from "./changes.ts";
 import { Differences } from "./differences.ts";
 import type { Site } from "./site.ts";
@@ -32,35 +32,38 @@ export async function planMaskedEdit(
   const differences = new Differences();
   // `change` runs again when the plan is applied.
   let isPlanning = true;
-  const change: EditOptions["change"] = (original, message) => {
+  const change: EditOptions["change"] = async (original, message) => {
     const { shown, edited, result } = applyEdit(original, message);
-    // The editor does not mask a ciphertext that follows a key id, so it can be overwritten.
-    assertNoClearText({ original, decrypted: original, edited: result, stored: result });
+    await checkEdit(site, message.urn, original, withParsedNumbers(result));
     if (isPlanning) differences.add(shown, edited);
     return result;
   };
-  const check = async (urn: string, data: JsonObject): Promise<unknown> => {
-    await assertMarkedFieldsEncrypted(site.bq, urn, data);
-    return await site.options.check?.(urn, data);
-  };
+  const check = (urn: string, data: JsonObject): unknown => site.options.check?.(urn, data);
   const plan = await planEdit(site.bq, queue, { ...options, change, check });
   isPlanning = false;
   return { plan, change: differenceList(differences) };
 }
 
-/** Throws if one of the client's own `gdpr` plugins marks a field that is not encrypted. */
-async function assertMarkedFieldsEncrypted(
-  bq: BabelQueue,
+/** Applies the rules of the config of `bq serve`, or else those of the client's own plugins. */
+async function checkEdit(
+  { application, bq }: Site,
   urn: string,
-  data: JsonObject,
+  original: JsonObject,
+  stored: JsonObject,
 ): Promise<void> {
-  for (const plugin of bq.internals.plugins()) {
-    if (cipherOf(plugin) === undefined || plugin.active?.() === false) continue;
-    try {
-      await new Application([plugin], []).checkStored(urn, data);
-    } catch (cause) {
-      const why = "each marked field must stay encrypted, and the inspector cannot encrypt";
-      throw new Error(`${why} a new value. ${messageOf(cause)}`, { cause });
-    }
-  }
+  const plugins = application?.plugins ?? bq.internals.plugins();
+  const gdprPlugins = application?.gdprPlugins ?? bq.internals.plugins().filter(isGdprPlugin);
+  let isDecrypted = false;
+  await withDecrypted(gdprPlugins, urn, stored, async ({ data: edited, encryptions }) => {
+    isDecrypted = true;
+    await application?.check(urn, edited);
+    await assertEditKeepsEncryption(
+      { original, decrypted: original, edited, stored },
+      { urn, definition: application?.definitionOf(urn), plugins, encryptions },
+    );
+  }).catch((cause) => {
+    if (isDecrypted) throw cause;
+    const why = "each marked field must stay encrypted, and the inspector cannot encrypt";
+    throw new Error(`${why} a new value. ${messageOf(cause)}`, { cause });
+  });
 }

@@ -22,6 +22,7 @@ import { type AddressInfo, isIP } from "node:net";
 import { plainTextError, withSecurityHeaders } from "./guards.ts";
 import { createHandler } from "./inspector.ts";
 import { checkedOptions, type InspectorOptions } from "./options.ts";
+import type { Application } from "../setup/application.ts";
 import { Scrapes } from "./scrapes.ts";
 import { Site } from "./site.ts";
 
@@ -59,6 +60,12 @@ export interface ServeOptions
    * @default {false}
    */
   readonly guessesCompanion?: boolean;
+  /**
+   * The rules for validating and decrypting an edit.
+   *
+   * @default {no validation, and the client's own plugins}
+   */
+  readonly application?: Application;
 }
 
 /** A running inspector server. */
@@ -86,6 +93,7 @@ export async function serveInspector(
     publicUrl,
     metricsToken,
     guessesCompanion = false,
+    application,
     ...rest
   } = options;
   // Reject an empty host, which would listen on all of the machine's addresses.
@@ -106,7 +114,7 @@ export async function serveInspector(
   const site = new Site(
     bq,
     checkedOptions({ ...rest, hosts: [...configuredHosts, ...impliedHosts], basePath, authorize }),
-    { guessesCompanion },
+    { guessesCompanion, application },
   );
   const [handlePage, handleMetrics] = [
     createHandler(site),

@@ -22,6 +22,7 @@ import {
 } from "@bq/core/operations";
 import { messageOf } from "@bq/core/transport";
 import { HTTPException } from "hono/http-exception";
+import type { Application } from "../setup/application.ts";
 import { limitClient } from "./limited_client.ts";
 import { Plans } from "./plans.ts";
 import type { InspectorOptions } from "./options.ts";
@@ -59,6 +60,8 @@ export class Site {
   readonly options: InspectorOptions;
   /** True if `bq serve` was given no companion, so an empty list may come from the wrong one. */
   readonly guessesCompanion: boolean;
+  /** The rules from the config of `bq serve`. A mounted inspector has none. */
+  readonly application: Application | undefined;
   /** The base path, without a trailing slash. */
   readonly base: string;
   readonly plans: Plans;
@@ -83,12 +86,16 @@ export class Site {
   constructor(
     bq: BabelQueue,
     options: InspectorOptions,
-    { guessesCompanion = false }: { readonly guessesCompanion?: boolean } = {},
+    { guessesCompanion = false, application }: {
+      readonly guessesCompanion?: boolean;
+      readonly application?: Application | undefined;
+    } = {},
   ) {
     const { clock } = bq.internals;
     this.bq = limitClient(bq, options.queues);
     this.options = options;
     this.guessesCompanion = guessesCompanion;
+    this.application = application;
     this.base = new URL(options.basePath ?? "/", "http://localhost").pathname.replace(/\/$/, "");
     this.plans = new Plans(clock);
     // The numbers limit each cache's entries and, for messages, the total size of their bodies.

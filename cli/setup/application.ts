@@ -2,33 +2,18 @@
  * Validates, encrypts and decrypts message data as the user's application would, using the
  * definitions, schemas, cipher and plugins in `bq.config.ts`.
  *
- * Encryption is done by the `gdpr` plugins, for the fields that a schema _marks_ as personal data.
- * To use them without a broker, this module calls their hooks in order, with a minimal context.
- *
  * @module
  */
 
 import { Once } from "@bq/core/transport";
-import {
-  type HandlerContext,
-  InvalidPayloadError,
-  type JsonObject,
-  type MessageDefinition,
-  type Middleware,
-  type Plugin,
-  type PublishContext,
-} from "@bq/core";
+import type { JsonObject, MessageDefinition, Middleware, Plugin } from "@bq/core";
 import { gdpr } from "@bq/core/gdpr";
+import { validateFittingIntegers } from "@bq/core/operations";
 import { schema, type SchemaProvider } from "@bq/core/schema";
 import { EXIT, UsageError } from "../terminal/exit.ts";
-import { restoreLiterals, switchLongIntegers } from "../text/exact_numbers.ts";
+import { restoreLiterals } from "../text/exact_numbers.ts";
 import { maskEncrypted, type Reveal } from "../text/secrets.ts";
-import {
-  cipherOf,
-  type Decryption,
-  encryptLiterals,
-  withDecryptedLiterals,
-} from "./encrypted_numbers.ts";
+import { isGdprPlugin, keepLiterals, withDecrypted } from "./encryption.ts";
 import type { Session } from "./session.ts";
 
 /** The config's `schemas`, and the plugin that the CLI creates to validate against them. */
@@ -44,8 +29,9 @@ export class Application {
    * the config's own `plugins`, and the one that encrypts with its `cipher`.
    */
   readonly plugins: readonly (Plugin | Middleware)[];
+  /** The plugins that encrypt: the config's own, or the one for its `cipher`. */
+  readonly gdprPlugins: readonly Plugin[];
   readonly #definitions: readonly MessageDefinition<unknown, unknown>[];
-  readonly #gdprPlugins: readonly Plugin[];
   readonly #schemas: ConfiguredSchemas | undefined;
 
   constructor(
@@ -56,12 +42,7 @@ export class Application {
     this.#schemas = schemas;
     this.plugins = plugins;
     this.#definitions = definitions;
-    this.#gdprPlugins = pluginsNamed(plugins, "gdpr");
-  }
-
-  /** True if the config has a `cipher` or a `gdpr` plugin of its own. */
-  get encrypts(): boolean {
-    return this.#gdprPlugins.length > 0;
+    this.gdprPlugins = pluginsNamed(plugins, "gdpr");
   }
 
   definitionOf(urn: string): MessageDefinition<unknown, unknown> | undefined {
@@ -93,17 +74,12 @@ export class Application {
    */
   async check<Data>(urn: string, data: Data): Promise<Data> {
     const definition = this.definitionOf(urn);
-    const issues = await findIssues(definition, data);
-    if (issues.length > 0) {
-      data = switchLongIntegers(data, issues.map(({ path }) => path)) as Data;
-      const remaining = await findIssues(definition, data);
-      if (remaining.length > 0) {
-        // A switch can change a field's issue, so prefer the original one for that field.
-        const [issue] = remaining;
-        const { path, message } = issues.find(({ path }) => `${path}` === `${issue!.path}`) ??
-          issue!;
-        throw new InvalidPayloadError(urn, `${path.join(".") || "<root>"}: ${message}`);
-      }
+    if (definition !== undefined) {
+      // The fitted integers are in the schema's input, whereas the result is the schema's output.
+      const standard = definition.schema["~standard"];
+      const validate = (input: unknown) => standard.validate(data = input as Data);
+      const schema = { "~standard": { ...standard, validate } };
+      await validateFittingIntegers({ ...definition, schema }, data);
     }
     for (const plugin of this.plugins) {
       if (typeof plugin !== "function") await plugin.check?.(urn, data);
@@ -111,136 +87,21 @@ export class Application {
     return data;
   }
 
-  /** Returns the data decrypted, for display. */
-  decrypt(urn: string, data: JsonObject): Promise<JsonObject> {
-    return this.withDecrypted(urn, data, (_, withLiterals) => withLiterals());
-  }
-
   /**
    * Returns the plugins for one publish of the parsed form of `exact`. The application's plugins
    * see parsed numbers, and each number that they leave unchanged is sent with its literal.
    */
   pluginsToPublish(exact: JsonObject): (Plugin | Middleware)[] {
-    const plugins = this.plugins.map((plugin) =>
-      typeof plugin === "function" ? plugin : withExactEncryption(plugin, exact)
-    );
+    const plugins = this.plugins.map((plugin): Plugin | Middleware => {
+      if (typeof plugin === "function" || !plugin.publish) return plugin;
+      if (plugin.name !== "gdpr" && !isGdprPlugin(plugin)) return plugin;
+      return { ...plugin, publish: (ctx, next) => plugin.publish!(keepLiterals(ctx, exact), next) };
+    });
     return [...plugins, {
       name: "number literals",
       publish: (message, next) => next({ data: restoreLiterals(message.data, exact) }),
     }];
   }
-
-  /**
-   * Calls `usePlaintext` with the decrypted data. If it rejects, the decrypted values are removed
-   * from the error, because validators quote the values that they refuse.
-   *
-   * @param usePlaintext Its `withLiterals` returns the same data with the number literals that the
-   *   ciphertexts contain.
-   */
-  async withDecrypted<T>(
-    urn: string,
-    data: JsonObject,
-    usePlaintext: (plaintext: JsonObject, withLiterals: () => Promise<JsonObject>) => Promise<T>,
-  ): Promise<T> {
-    const steps: Decryption[] = [];
-    const redactors: ((error: unknown) => unknown)[] = [];
-    // A hook gives `ctx.cleanErrors` a function that removes its decrypted values from an error.
-    const cleanErrors = (redactor: (error: unknown) => unknown): number => redactors.push(redactor);
-    let plaintext = data;
-    try {
-      for (const plugin of this.#gdprPlugins) {
-        const input = plaintext;
-        const ctx: unknown = { urn, data: input, cleanErrors };
-        await plugin.handle?.(ctx as HandlerContext, (decrypted) => {
-          plaintext = decrypted as JsonObject | undefined ?? input;
-          return Promise.resolve();
-        });
-        steps.push({ input, output: plaintext, cipher: cipherOf(plugin) });
-      }
-      return await usePlaintext(plaintext, () => withDecryptedLiterals(data, steps));
-    } catch (error) {
-      throw redactors.reduce((redacted, redact) => redact(redacted), error);
-    }
-  }
-
-  /** Throws unless the data can be stored as is: it is valid, and marked fields are encrypted. */
-  checkStored(urn: string, data: JsonObject): Promise<void> {
-    return this.withDecrypted(urn, data, async (plaintext) => {
-      await this.check(urn, plaintext);
-      const path = findUnencrypted(data, plaintext, await this.encrypt(urn, plaintext), "data");
-      if (path === undefined) return;
-      throw new Error(
-        `${path} would be stored unencrypted; use 'bq dlq edit', which encrypts the field`,
-      );
-    });
-  }
-
-  /**
-   * Returns the data with its marked fields encrypted, as a publish would send it.
-   *
-   * @param exact The data before it was parsed. The ciphertexts get its number literals.
-   */
-  async encrypt(urn: string, data: JsonObject, exact: JsonObject = data): Promise<JsonObject> {
-    let encrypted = data;
-    for (const plugin of this.#gdprPlugins) {
-      const ctx = { urn, data: encrypted } as PublishContext;
-      await withExactEncryption(plugin, exact).publish?.(ctx, (overrides) => {
-        encrypted = overrides?.data ?? encrypted;
-        return Promise.resolve("");
-      });
-    }
-    return encrypted;
-  }
-}
-
-async function findIssues(
-  definition: MessageDefinition<unknown, unknown> | undefined,
-  data: unknown,
-): Promise<{ readonly path: string[]; readonly message: string }[]> {
-  const issues = (await definition?.schema["~standard"].validate(data))?.issues ?? [];
-  return issues.map(({ path = [], message }) => ({
-    path: path.map((part) => String(typeof part === "object" ? part.key : part)),
-    message,
-  }));
-}
-
-/**
- * Makes a `gdpr` plugin encrypt the literals of `exact`. Other plugins are returned unchanged. The
- * cipher is called inside `next`, where a wrapper's choice of key, such as a customer's, applies.
- */
-function withExactEncryption(plugin: Plugin, exact: JsonObject): Plugin {
-  const cipher = cipherOf(plugin);
-  if (cipher === undefined || !plugin.publish) return plugin;
-  const publish: Plugin["publish"] = (message, next) =>
-    plugin.publish!(message, async (changes) => {
-      if (changes?.data === undefined) return await next(changes);
-      const exactInput = restoreLiterals(message.data, exact);
-      const data = await encryptLiterals(changes.data, exactInput, cipher) as JsonObject;
-      return await next({ ...changes, data });
-    });
-  return { ...plugin, publish };
-}
-
-/**
- * Returns the path of the first field that should be encrypted but is not. It compares the data as
- * given (`stored`), after decryption (`plaintext`), and after a new encryption (`reencrypted`).
- */
-function findUnencrypted(
-  stored: unknown,
-  plaintext: unknown,
-  reencrypted: unknown,
-  path: string,
-): string | undefined {
-  if (reencrypted === plaintext || plaintext === null) return undefined;
-  if (typeof reencrypted === "string") {
-    // Encryption changed this field, so it is a marked one. Its stored value is a ciphertext only
-    // if it differs from the decrypted value.
-    return typeof stored === "string" && stored !== plaintext ? undefined : path;
-  }
-  if (typeof reencrypted !== "object" || reencrypted === null) return undefined;
-  return Object.entries(reencrypted).map(([name, member]) =>
-    findUnencrypted(Object(stored)[name], Object(plaintext)[name], member, `${path}.${name}`)
-  ).find((fieldPath) => fieldPath !== undefined);
 }
 
 function pluginsNamed(plugins: readonly (Plugin | Middleware)[], name: string): Plugin[] {
@@ -285,8 +146,8 @@ export async function createRevealer(
 ): Promise<Reveal> {
   if (!reveal) return ({ data }) => Promise.resolve(maskEncrypted(data));
   session.out.reveals = true;
-  const application = await loadApplication(session);
-  if (!application.encrypts) {
+  const { gdprPlugins } = await loadApplication(session);
+  if (gdprPlugins.length === 0) {
     session.out.problem(
       "warning",
       "the config has no 'cipher', so --reveal shows data as it is stored",
@@ -295,7 +156,7 @@ export async function createRevealer(
   const seenErrors = new Once();
   return async ({ urn, data }) => {
     try {
-      return data && await application.decrypt(urn, data);
+      return data && await withDecrypted(gdprPlugins, urn, data, ({ exact }) => exact);
     } catch (error) {
       const { message } = error as Error;
       if (seenErrors.first(message)) session.out.problem("warning", message);

@@ -9,54 +9,17 @@
  */
 
 import type { JsonObject } from "@bq/core";
-
-const RAW_JSON = JSON as unknown as {
-  rawJSON(text: string): unknown;
-  isRawJSON(value: unknown): boolean;
-};
+import {
+  exactNumber,
+  getOwnMember,
+  isContainer,
+  isExactNumber,
+  mapMembers,
+  parseWithLiterals,
+} from "@bq/core/operations";
 
 /** Matches a number with a fraction, an exponent or 16 digits, and `-0`. It also sees strings. */
 const MAY_BE_RESPELT = /[:,[]\s*(?:-?\d{1,15}[.eE]|-?\d{16}|-0)/;
-
-/** Returns true for an exact number. */
-export function isExactNumber(value: unknown): value is { readonly rawJSON: string } {
-  return RAW_JSON.isRawJSON(value);
-}
-
-/**
- * Returns true for an array or a plain object. An exact number is neither, and nor is a value with
- * its own JSON form, such as a `Date` that a plugin has added, which a copy would empty.
- */
-export function isContainer(value: unknown): value is Record<string, unknown> {
-  if (typeof value !== "object" || value === null || isExactNumber(value)) return false;
-  if (typeof (value as { toJSON?: unknown }).toJSON === "function") return false;
-  return Array.isArray(value) || [Object.prototype, null].includes(Object.getPrototypeOf(value));
-}
-
-/** Returns a container's own member, or undefined if there is none. */
-export function getOwnMember(value: unknown, name: string): unknown {
-  return isContainer(value) && Object.hasOwn(value, name) ? value[name] : undefined;
-}
-
-/** Copies a container, with each member transformed. */
-export function mapMembers(
-  container: object,
-  transform: (member: unknown, name: string) => unknown,
-): unknown {
-  if (Array.isArray(container)) return container.map((item, index) => transform(item, `${index}`));
-  return Object.fromEntries(
-    Object.entries(container).map(([name, member]) => [name, transform(member, name)]),
-  );
-}
-
-/** Parses JSON, with every number as an exact number. */
-export function parseWithLiterals(text: string): unknown {
-  return JSON.parse(
-    text,
-    (_, value, { source = "" }: { source?: string } = {}) =>
-      typeof value === "number" ? RAW_JSON.rawJSON(source) : value,
-  );
-}
 
 /**
  * Parses the text of an object, with an exact number only where parsing could change the literal.
@@ -67,7 +30,7 @@ export function parseKeepingLiterals(text: string): unknown {
   return JSON.parse(text, (_, value, { source = "" }: { source?: string } = {}) => {
     if (typeof value !== "number") return value;
     const isUnchanged = source === `${value}` && Math.abs(value) <= Number.MAX_SAFE_INTEGER;
-    return isUnchanged ? value : RAW_JSON.rawJSON(source);
+    return isUnchanged ? value : exactNumber(source);
   });
 }
 
@@ -78,25 +41,6 @@ export function withParsedNumbers<Value>(value: Value): Value {
   const number = Number(value.rawJSON);
   const isLongInteger = !Number.isSafeInteger(number) && /^-?\d+$/.test(value.rawJSON);
   return (isLongInteger ? BigInt(value.rawJSON) : number) as Value;
-}
-
-/**
- * Copies a value, switching each integer beyond 2^53 at or below one of `paths` between `bigint` and
- * number, if both types print the same digits.
- */
-export function switchLongIntegers(value: unknown, paths: readonly (readonly string[])[]): unknown {
-  if (paths.length === 0) return value;
-  if (isContainer(value)) {
-    const isCovered = paths.some((path) => path.length === 0);
-    const pathsIn = (name: string): string[][] =>
-      isCovered ? [[]] : paths.filter(([first]) => first === name).map((path) => path.slice(1));
-    return mapMembers(value, (member, name) => switchLongIntegers(member, pathsIn(name)));
-  }
-  if (typeof value !== "bigint" && typeof value !== "number") return value;
-  const digits = `${Number(value)}`;
-  if (Number.isSafeInteger(Number(value)) || !/^-?\d+$/.test(digits)) return value;
-  if (typeof value === "number") return BigInt(digits);
-  return `${value}` === digits ? Number(value) : value;
 }
 
 /**

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { isContainer } from "./exact_numbers.ts";
+import { isContainer } from "@bq/core/operations";
 
 /** A position in a message's data. */
 export interface Position {

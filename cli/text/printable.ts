@@ -4,6 +4,7 @@
  * @module
  */
 
+import { exactNumber } from "@bq/core/operations";
 import { unicodeEscape } from "@bq/core/transport";
 import stringWidth from "string-width";
 
@@ -28,9 +29,8 @@ export function printable(text: string): string {
  * result through `printable` before writing it to a terminal.
  */
 export function jsonText(value: unknown, indent?: number): string {
-  const { rawJSON } = JSON as unknown as { rawJSON(text: string): unknown };
   return JSON.stringify(value, (_, member) => {
-    if (typeof member === "bigint") return rawJSON(String(member));
+    if (typeof member === "bigint") return exactNumber(String(member));
     return member instanceof Error ? member.message : member;
   }, indent);
 }

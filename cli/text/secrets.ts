@@ -8,7 +8,7 @@
  */
 
 import type { JsonObject, JsonValue } from "@bq/core";
-import { isExactNumber } from "./exact_numbers.ts";
+import { isExactNumber } from "@bq/core/operations";
 import { maskPrintedSecrets } from "./printed_secrets.ts";
 
 /** Returns a message's data for display, with encrypted fields either masked or decrypted. */

@@ -6,7 +6,7 @@
  */
 
 import type { FoundMessage } from "@bq/core/operations";
-import { isContainer, mapMembers } from "./exact_numbers.ts";
+import { isContainer, mapMembers } from "@bq/core/operations";
 
 type Redact = (text: string) => string;
 

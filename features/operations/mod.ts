@@ -23,6 +23,15 @@
  * @module
  */
 
+export {
+  exactNumber,
+  getOwnMember,
+  isContainer,
+  isExactNumber,
+  mapMembers,
+  parseWithLiterals,
+} from "../../core/exact_numbers.ts";
+export { validateFittingIntegers } from "../../runtime/delivery/fit_integers.ts";
 export { checkEnvelope, type EnvelopeFault } from "./model/check.ts";
 export { diagnose } from "./status/diagnose.ts";
 export { mergePatch } from "./changing/edit_data.ts";

@@ -11,10 +11,11 @@
  * @module
  */
 
+import type { JsonObject } from "../../core/envelope.ts";
 import { BabelQueueError, DecryptError } from "../../core/errors.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import type { MessageDefinition, StandardSchema } from "./message.ts";
-import { MARK_ROLE, type Plugin } from "./plugin.ts";
+import { MARK_ROLE, type Plugin, type PublishChange, type PublishContext } from "./plugin.ts";
 
 /** The keyword that marks personal data. */
 export const MARK = "x-gdpr-sensitive";
@@ -32,11 +33,13 @@ export interface MarkRole {
   /** The schemas that had a mark when the `schema` plugin last read them, by URN. */
   readonly markedSchemas?: ReadonlyMap<string, RegistrySchema>;
   readonly encryption?: Encryption;
-  /** The `gdpr` plugin's cipher. The command-line tool calls it to keep the literals of numbers. */
-  readonly cipher?: unknown;
 }
 
-/** What a client needs from a `gdpr` plugin. */
+/**
+ * What a client or a tool needs from a `gdpr` plugin.
+ *
+ * @internal Exported for the packages of this library.
+ */
 export interface Encryption {
   /** False if the plugin only decrypts, and so has no `publish` hook. */
   readonly encrypts: boolean;
@@ -52,6 +55,35 @@ export interface Encryption {
   checkPublish(urn: string, data: unknown, origin: MessageOrigin): Promise<void>;
   /** Throws if the registry marks a field of a delivery that no plugin has decrypted. */
   checkRegistryDelivery(urn: string, data: unknown, support: MarkSupport): Promise<void>;
+  /** Lets a tool test whether a value in an unmarked field is a ciphertext. */
+  readonly cipher: { decrypt(ciphertext: string): unknown };
+  /** Lists the values that a publish must encrypt. Returns `undefined` if the URN has no marks. */
+  listMarked(urn: string, data: JsonObject): Promise<FieldKeys[] | undefined>;
+  /**
+   * Returns the change that encrypts the marked fields, or `undefined` if the URN has no marks.
+   *
+   * @param exact The message's data with exact numbers, whose literals the ciphertexts keep.
+   */
+  encrypt(message: PublishContext, exact?: JsonObject): Promise<PublishChange | undefined>;
+  /**
+   * Returns a decrypted copy, in which each decrypted number is an exact number, and a function
+   * that removes the decrypted values from an error. Returns `undefined` if the URN has no marks.
+   */
+  decrypt(
+    urn: string,
+    data: JsonObject,
+  ): Promise<{ readonly exact: JsonObject; redact(error: unknown): unknown } | undefined>;
+}
+
+/**
+ * What a tool adds to the context of a `gdpr` plugin's hook. The hook then calls this function
+ * instead of doing its own work, and passes the result to `next`. A tool cannot use the role
+ * directly, because a wrapper around the hook may select the key, such as a customer's.
+ *
+ * @internal Exported for the packages of this library.
+ */
+export interface ToolContext<Result> {
+  readonly "~tool"?: (encryption: Encryption, message: PublishContext) => Promise<Result>;
 }
 
 /** What the `gdpr` plugin needs to know about a message, beyond its public context. */
@@ -77,7 +109,11 @@ export interface MarkSupport {
   readonly encryptions: readonly Encryption[];
 }
 
-/** Combines the roles of a client's active plugins. */
+/**
+ * Combines the roles of a client's active plugins.
+ *
+ * @internal Exported for the packages of this library.
+ */
 export function markSupportOf(plugins: readonly Plugin[], urn: string): MarkSupport {
   const support = {
     isWaived: false,

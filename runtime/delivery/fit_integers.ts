@@ -37,6 +37,7 @@ interface LongInteger extends PlacedInteger {
  *
  * @throws {InvalidPayloadError} naming the first violation. If the schema would accept only a
  *   rounded integer, or rounds or replaces one itself, the error says so.
+ * @internal Exported for the packages of this library.
  */
 export async function validateFittingIntegers(
   definition: MessageDefinition<unknown, unknown>,

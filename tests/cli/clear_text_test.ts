@@ -12,6 +12,7 @@ import { defineMessage, memory, MemoryStore } from "@bq/core";
 import { AesGcmCipher, allowUnencrypted, gdpr } from "@bq/core/gdpr";
 import { mapProvider, standardSchema } from "@bq/core/schema";
 import assert from "node:assert/strict";
+import * as zm from "zod/mini";
 import { folderWithConfig, runBq } from "./command.ts";
 import { test, URN, visibleText, Visit } from "./inspector/site.ts";
 
@@ -156,6 +157,19 @@ test("dlq edit accepts a definition that has no marks and a reference to another
   const { stderr } = await runBq("dlq edit orders.dlq --yes --set shop=9".split(" "), { cwd });
 
   assert.equal((await visit.bodies("orders")).length, 1, stderr);
+});
+
+test("dlq edit refuses a definition that has a mark, but no JSON Schema to locate it", async () => {
+  const store = new MemoryStore();
+  const visit = new Visit({}, memory({ store }));
+  await visit.fail(1);
+  const definition = defineMessage(URN, zm.object({ name: zm.string().check(zm.meta(MARK)) }));
+  const cwd = folderWithConfig({ definitions: [definition], transport: () => memory({ store }) });
+
+  const { stderr } = await runBq("dlq edit orders.dlq --yes --set name=Ada".split(" "), { cwd });
+
+  assert.match(stderr, /its definition marks fields for encryption/);
+  assert.deepEqual(await visit.bodies("orders"), []);
 });
 
 const WITH_KEY_ID = `7:${TOKEN}`;

@@ -27,6 +27,8 @@ export interface Surroundings {
   /** Makes all three streams a terminal of this width. */
   readonly columns?: number;
   readonly signal?: AbortSignal;
+  /** Receives the output of `runBq` while the command runs. */
+  readonly onStdout?: (text: string) => void;
   /** The name under which the program was started, if not `bq`. */
   readonly name?: "babelqueue";
 }
@@ -62,6 +64,7 @@ export async function runBq(args: readonly string[], given: Surroundings = {}): 
     on: () => {},
     write(text: string, done?: () => void): boolean {
       printed[name] += text;
+      if (name === "stdout") given.onStdout?.(text);
       done?.();
       return true;
     },

@@ -1,7 +1,7 @@
 /**
  * Tests that `publish`, `dlq edit`, `import` and the inspector's editor send the values that they
  * were given: each number with its _literal_, which is its text in the JSON, and never the
- * placeholder `[encrypted]` (`cli/text/exact_numbers.ts`, `cli/setup/encrypted_numbers.ts`).
+ * placeholder `[encrypted]` (`cli/text/exact_numbers.ts`, `cli/setup/encryption.ts`).
  *
  * @module
  * @level short
@@ -133,7 +133,7 @@ test("publish gives a schema each long integer in the type that it wants", async
   assert.equal(await sentData(shop), data);
 
   const { stderr } = await shop.bq(["publish", ORDER, `{"sum":9007199254740993,"id":${ROUND}}`]);
-  assert.match(stderr, /sum: .*expected number/);
+  assert.match(stderr, /sum: the schema wants a number, which would change this integer/);
 });
 
 test("dlq edit gives a schema each encrypted long integer in the type that it wants", async () => {

@@ -18,8 +18,6 @@ import type { Transport } from "@bq/core/transport";
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
 import { z } from "zod";
-import { loadApplication } from "../../cli/setup/application.ts";
-import type { Session } from "../../cli/setup/session.ts";
 import { test } from "../fixtures/harness.ts";
 import { assertExitCode, folderWithConfig, runBq, valuesIn } from "./command.ts";
 import { ORDER, orders, Shop } from "./shop.ts";
@@ -429,20 +427,6 @@ test("the validation error of a refused edit does not quote a decrypted value", 
   );
   assert.match(stderr, /is no customer of shop 8/);
   assert.doesNotMatch(stderr, /ada@/);
-});
-
-test("checkStored(), which bq serve uses, rejects a sensitive field added as plaintext", async () => {
-  const marked = { type: "string", "x-gdpr-sensitive": true };
-  const properties = { email: marked, phone: { anyOf: [marked, { type: "null" }] } };
-  const config = { schemas: mapProvider({ [ORDER]: { type: "object", properties } }), cipher };
-  const session = { config: () => Promise.resolve(config), out: { problem(): void {} } };
-  const application = await loadApplication(session as unknown as Session);
-  const stored = await application.encrypt(ORDER, { shop: 7, email: "ada@example.com" });
-  await application.checkStored(ORDER, { ...stored, shop: 8, phone: null });
-  await assert.rejects(
-    application.checkStored(ORDER, { ...stored, phone: "030 1234" }),
-    /data\.phone would be stored unencrypted/,
-  );
 });
 
 const keys = { k1: new Uint8Array(32).fill(1) };

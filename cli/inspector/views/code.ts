@@ -7,7 +7,7 @@
 
 import type { JsonObject } from "@bq/core";
 import { html } from "hono/html";
-import { isExactNumber } from "../../text/exact_numbers.ts";
+import { exactNumber, isExactNumber } from "@bq/core/operations";
 import { maskEncrypted, maskEncryptedText, redact } from "../../text/secrets.ts";
 import { redactDeadLetterText } from "../../text/stored_errors.ts";
 import { displayText, type Html } from "./format.ts";
@@ -17,11 +17,6 @@ export const MAX_CODE_CHARS: number = 32_000;
 
 /** Data that is nested deeper than this is omitted. */
 const MAX_DEPTH = 40;
-
-/** Declares `JSON.rawJSON`, whose argument `JSON.stringify` writes verbatim. */
-interface RawJson {
-  rawJSON(text: string): unknown;
-}
 
 /** Captures a JSON string (with its colon, if it is a key), number, boolean or null. */
 const JSON_TOKEN = /("(?:[^"\\\n]|\\.)*"(?::|)|-?\b\d[\d.eE+-]*|\btrue\b|\bfalse\b|\bnull\b)/;
@@ -62,7 +57,7 @@ export function formatData(
   const copy = copyUpToLimit(data, 0) as JsonObject;
   const replacer = (_: string, value: unknown): unknown => {
     // `JSON.stringify` throws for a `bigint` (an integer beyond 2^53), so write its raw digits.
-    if (typeof value === "bigint") return (JSON as unknown as RawJson).rawJSON(`${value}`);
+    if (typeof value === "bigint") return exactNumber(`${value}`);
     return typeof value === "string" ? value.slice(0, maxChars + 1) : value;
   };
   const text = JSON.stringify(showsStored ? copy : maskEncrypted(copy), replacer, indent);

@@ -10,6 +10,7 @@
 
 import { MAX_NESTING } from "../../../core/contract.ts";
 import type { JsonObject, JsonValue } from "../../../core/envelope.ts";
+import { isExactNumber, parseWithLiterals } from "../../../core/exact_numbers.ts";
 import { isObject, ownProperty } from "../../../core/fold.ts";
 import { toJson } from "../../../core/json.ts";
 import { parseExactly } from "../../../core/numbers.ts";
@@ -18,9 +19,7 @@ import { encodeUtf8 } from "../../../core/text.ts";
 import {
   findMovedNumbers,
   holdsRaw,
-  isRaw,
   type MovedNumbers,
-  parseWithLiterals,
   withExactValues,
   withMovedNumbers,
 } from "./number_literals.ts";
@@ -68,7 +67,7 @@ export function mergePatch(data: JsonObject, patch: JsonObject): JsonObject {
 
 /** Returns true for a JSON object. A value from `JSON.rawJSON` only looks like one. */
 function hasMembers(value: unknown): value is Record<string, unknown> {
-  return isObject(value) && !isRaw(value);
+  return isObject(value) && !isExactNumber(value);
 }
 
 /**
@@ -165,7 +164,7 @@ function newEntry(head: string, value: unknown, moved: MovedNumbers): Entry {
 }
 
 function serialize(value: unknown, moved: MovedNumbers): string {
-  return isRaw(value) ? value.rawJSON : toJson(withMovedNumbers(value, moved), "/data")!;
+  return isExactNumber(value) ? value.rawJSON : toJson(withMovedNumbers(value, moved), "/data")!;
 }
 
 function joinEntries(entries: readonly Entry[]): string {

@@ -8,10 +8,13 @@
  * @module
  */
 
-const RAW_JSON = JSON as unknown as {
-  rawJSON(text: string): unknown;
-  isRawJSON(value: unknown): boolean;
-};
+import {
+  exactNumber,
+  isContainer,
+  isExactNumber,
+  mapMembers,
+  parseWithLiterals,
+} from "../../../core/exact_numbers.ts";
 
 /** A double holds every decimal number with this many significant digits. */
 const EXACT_DIGITS = 15;
@@ -19,27 +22,14 @@ const EXACT_DIGITS = 15;
 /** The literals of long numbers that have moved, as raw values, by their rounded value. */
 export type MovedNumbers = ReadonlyMap<number, unknown>;
 
-export function isRaw(value: unknown): value is { readonly rawJSON: string } {
-  return RAW_JSON.isRawJSON(value);
-}
-
 /** Returns true if the value is raw, or contains a raw value. */
 export function holdsRaw(value: unknown): boolean {
-  return isRaw(value) || (isContainer(value) && Object.values(value).some(holdsRaw));
-}
-
-/** Parses JSON, with every number as a raw value. */
-export function parseWithLiterals(text: string): unknown {
-  return JSON.parse(
-    text,
-    (_, value, { source = "" }: { source?: string } = {}) =>
-      typeof value === "number" ? RAW_JSON.rawJSON(source) : value,
-  );
+  return isExactNumber(value) || (isContainer(value) && Object.values(value).some(holdsRaw));
 }
 
 /** Returns `parsed`, the JSON form of `source`, with the raw values and long bigints put back. */
 export function withExactValues(parsed: unknown, source: unknown): unknown {
-  if (isRaw(source)) return source;
+  if (isExactNumber(source)) return source;
   if (typeof source === "bigint" && typeof parsed === "number") {
     return Number.isSafeInteger(parsed) ? parsed : source;
   }
@@ -58,7 +48,7 @@ export function findMovedNumbers(oldText: string, value: unknown): MovedNumbers 
   const visit = (old: unknown, current: unknown): void => {
     if (isContainer(old)) {
       for (const [name, member] of Object.entries(old)) visit(member, memberOf(current, name));
-    } else if (isRaw(old) && Number(old.rawJSON) !== current) {
+    } else if (isExactNumber(old) && Number(old.rawJSON) !== current) {
       const number = Number(old.rawJSON);
       const isAmbiguous = literalByNumber.has(number) &&
         literalByNumber.get(number) !== old.rawJSON;
@@ -67,7 +57,7 @@ export function findMovedNumbers(oldText: string, value: unknown): MovedNumbers 
   };
   visit(parseWithLiterals(oldText), value);
   for (const [number, literal] of literalByNumber) {
-    if (literal !== null && isLongFraction(literal)) moved.set(number, RAW_JSON.rawJSON(literal));
+    if (literal !== null && isLongFraction(literal)) moved.set(number, exactNumber(literal));
   }
   return moved;
 }
@@ -86,20 +76,7 @@ function isLongFraction(literal: string): boolean {
   return /[.eE]/.test(literal) && significantDigits.length > EXACT_DIGITS;
 }
 
-function isContainer(value: unknown): value is Record<string, unknown> {
-  return typeof value === "object" && value !== null && !isRaw(value);
-}
-
+/** Unlike `getOwnMember`, this also reads a class instance, which a user's `change` may return. */
 function memberOf(value: unknown, name: string): unknown {
-  return isContainer(value) && Object.hasOwn(value, name) ? value[name] : undefined;
-}
-
-function mapMembers(
-  container: object,
-  transform: (member: unknown, name: string) => unknown,
-): unknown {
-  if (Array.isArray(container)) return container.map((item, index) => transform(item, `${index}`));
-  return Object.fromEntries(
-    Object.entries(container).map(([name, member]) => [name, transform(member, name)]),
-  );
+  return Object.hasOwn(Object(value), name) ? Object(value)[name] : undefined;
 }

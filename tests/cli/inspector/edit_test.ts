@@ -167,10 +167,13 @@ for (const acceptClear of [false, true]) {
     const visit = new Visit();
     visit.bq.use(gdpr({ schemas, cipher: new AesGcmCipher(new Uint8Array(32)), acceptClear }));
     await visit.fail(1, { to: [] });
-    assert.match(visibleText(await patch(visit, { phone: "030" })), /must stay encrypted.*phone/);
+    const [phone, email] = acceptClear
+      ? [/data.phone: its schema marks/, /data.to.0.email: its schema marks/]
+      : [/must stay encrypted.*phone/, /must stay encrypted.*email/];
+    assert.match(visibleText(await patch(visit, { phone: "030" })), phone);
     assert.match(
       visibleText(await edit(visit, ({ to }) => to.push({ email: "ada@example.com" }))),
-      /must stay encrypted.*email/,
+      email,
     );
     assert.match(visibleText(await patch(visit, { shop: 9 })), /Nothing has changed yet/);
   });

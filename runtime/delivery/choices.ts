@@ -83,32 +83,28 @@ export interface Choices {
 
 export function choicesOf(policy: SettlementPolicy): Choices {
   const requeuesInPlace = policy.returnsInPlace === true;
-  const countsRequeues = policy.returnCounts === true;
+  const returnCounts = policy.returnCounts === true;
   const staysSubscribed = policy.staysWhenPaused === true;
   const leavesUnsettled = policy.shutdown === "leave";
   const canDelay = policy.retryDelay.kind === "native";
   return {
-    countsRequeues,
+    countsRequeues: returnCounts,
     requeuesOnClose: requeuesInPlace && leavesUnsettled,
     pause: staysSubscribed ? "stopPolling" : "unsubscribe",
     resubscribe: !requeuesInPlace ? "atOnce" : leavesUnsettled ? "afterClose" : "afterRequeues",
     requeueAwaitsReceives: requeuesInPlace && !staysSubscribed,
     maxPrefetch: policy.maxLookAhead ?? 0,
-    refillFraction: countsRequeues ? 1 : 1 / 4,
+    refillFraction: returnCounts ? 1 : 1 / 4,
     excessPrefetch: requeuesInPlace && !staysSubscribed ? "requeue" : "run",
-    atStop: countsRequeues ? "run" : "requeue",
+    atStop: returnCounts ? "run" : "requeue",
     // A `maxHoldMs` of 0 marks pushed messages, such as a webhook's. `??` keeps the 0, so that they
     // never wait for a dependency. `||` drops it, because their other waits are bounded elsewhere.
     maxWaitMs: policy.maxHoldMs || Infinity,
     maxDependencyWaitMs: policy.maxHoldMs ?? Infinity,
     turnedAway: leavesUnsettled ? "defer" : "requeue",
-    rateLimited: countsRequeues
-      ? (canDelay ? "delayOnce" : "keep")
-      : canDelay
-      ? "delay"
-      : "requeue",
+    rateLimited: returnCounts ? (canDelay ? "delayOnce" : "keep") : canDelay ? "delay" : "requeue",
     isAlwaysOrdered: policy.retryDelay.kind === "tiers",
-    retryKeepsOrder: countsRequeues,
+    retryKeepsOrder: returnCounts,
     retriesInPlace: policy.retry === "impossible",
     isolation: requeuesInPlace ? "requeueAll" : "requeueSuspects",
     isolationAwaitsPolls: policy.pollsOutlast === true,

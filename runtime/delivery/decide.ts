@@ -1,13 +1,12 @@
 /**
  * Turns the _outcome_ of a delivery (what happened) into a _settlement_ (what the broker is told).
  * It is a pure function of the outcome, the user's options, and the _policy_ that describes the
- * broker. `decision.ts` defines these inputs, and lists the settlements.
+ * broker. `decision.ts` defines these inputs, the settlements and their _writes_.
  *
  * A `Pace` says where a delay is spent: at the broker, or in the worker before it settles (a
  * _local_ delay). Kafka has _tiers_ instead, retry topics with fixed delays. A client may also have
  * a _companion_, a store whose timers delay messages in place of the broker.
  *
- * A _write_ is the publish that a settlement may need: of a dead letter, or of a copy to retry.
  * Policy fields that end in "off" say what happens when dead-lettering is turned off.
  *
  * "Contract:" cites the numbered rules in `docs/contract/`.

@@ -95,7 +95,12 @@ export class PermitWaits {
   get isStarved(): boolean {
     const isRefused = this.#waiting.size > this.expectedCount || this.isTotalFull ||
       this.holder?.failure !== undefined;
-    return isRefused && this.counts.waiting > 0 && this.#owner.busySlots() === 0;
+    return isRefused && this.#isOnlyWaiting;
+  }
+
+  /** True if deliveries wait for permits, and no handler runs. */
+  get #isOnlyWaiting(): boolean {
+    return this.counts.waiting > 0 && this.#owner.busySlots() === 0;
   }
 
   /** True if a message, here or in another worker, waits for one of this worker's handlers. */
@@ -271,7 +276,7 @@ export class PermitWaits {
   #watchStarvation(): void {
     const { mode, deadlines } = this.#env;
     if (!mode.endsWithQueue) return;
-    if (this.counts.waiting > 0 && this.#owner.busySlots() === 0) {
+    if (this.#isOnlyWaiting) {
       this.#starvationTimer ??= deadlines.add(MAX_DEPENDENCY_WAIT_MS, () => this.#owner.starved());
       return;
     }

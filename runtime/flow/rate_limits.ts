@@ -89,7 +89,7 @@ export class RateLimits {
     this.#windows = windows;
     this.#env = env;
     options.forEach((limit, index) => {
-      const counter = { limit, index, name: `${limit.name ?? queue}/${limit.perMs}` };
+      const counter = { limit, index, name: counterNameOf(limit, queue) };
       const store = limit.shared ? env.companionStore : limit.store;
       if (store === undefined) {
         this.#localCounters.push(counter);
@@ -327,4 +327,9 @@ function groupByCounterName(
   );
   groups.delete(undefined);
   return groups as Map<string, ActiveDelivery[]>;
+}
+
+/** Returns the name under which a limit counts, locally or in its store. */
+export function counterNameOf({ name, perMs }: RateLimitOptions, queue: string): string {
+  return `${name ?? queue}/${perMs}`;
 }

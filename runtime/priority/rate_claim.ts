@@ -15,6 +15,7 @@ import { callAsPromise } from "../../internal/util/timeouts.ts";
 import { type QueueOrder, yieldLimitOf } from "../api/queue_options.ts";
 import { rateLimitStoreOf } from "../delivery/companion_link.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
+import { counterNameOf } from "../flow/rate_limits.ts";
 
 /** The longest pause of a yield limit, which bounds how long it outlasts the queue's messages. */
 const MAX_PAUSE_MS = 2_000;
@@ -67,9 +68,10 @@ export class RateClaim {
     if (forMs <= 0 || nowMs + forMs < this.#pausedUntilMs + minGainMs) return;
     this.#pausedUntilMs = nowMs + forMs;
     const limit = yieldLimitOf(queue, this.#order);
-    const store = limit?.shared ? rateLimitStoreOf(companion!) : limit?.store;
+    if (limit === undefined) return;
+    const store = limit.shared ? rateLimitStoreOf(companion!) : limit.store;
     // The limits themselves report a failing store.
-    callAsPromise(async () => await store?.pause?.(`${limit!.name}/${limit!.perMs}`, forMs))
+    callAsPromise(async () => await store?.pause?.(counterNameOf(limit, queue), forMs))
       .catch(() => {});
   }
 

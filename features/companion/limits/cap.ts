@@ -90,7 +90,12 @@ export class Cap {
 
   /** True if the worker uses or wants a permit. */
   get isNeeded(): boolean {
-    return this.#wanted > 0 || this.inUse > 0;
+    return this.#needed > 0;
+  }
+
+  /** The `wanted` count of the worker's entry, which includes the permits in use. */
+  get #needed(): number {
+    return Math.max(this.#wanted, this.inUse);
   }
 
   /** When `isDue` can next be true. */
@@ -152,7 +157,7 @@ export class Cap {
     // Until its writer stops renewing it, an unreadable record may stand for any number of handlers.
     if (living === undefined) return this.#planWait(context);
     const former = living.find((entry) => entry.worker === worker);
-    const wanted = Math.max(this.#wanted, this.inUse);
+    const wanted = this.#needed;
     const atMs = Math.max(unixMs, (former?.atMs ?? 0) + 1);
     const own = { worker, held: 0, wanted, max: this.max, atMs };
     const others = living.filter((entry) => entry !== former);
@@ -186,8 +191,7 @@ export class Cap {
       const isOverdue = dueAtMsOf(entries) <= unixMs;
       this.isDone = wanted === 0 && !this.isNeeded && !isOverdue;
       // If the demand has changed during the write, the cap stays due.
-      const wantedNow = Math.max(this.#wanted, this.inUse);
-      if (wantedNow < wanted || (wantedNow > wanted && !this.isFull)) return;
+      if (this.#needed < wanted || (this.#needed > wanted && !this.isFull)) return;
       this.#syncAtMs = wanted === 0 ? nowMs + RENEW_MS : this.#nextSyncAtMs(entries, own, context);
     };
     return { entries: written, confirm };
@@ -230,8 +234,8 @@ export class Cap {
     this.#nextSinceMs = isShort && isNext(entries, own)
       ? Math.min(this.#nextSinceMs, nowMs)
       : Infinity;
-    const isNextOfLate = this.#nextSinceMs <= nowMs && nowMs - this.#nextSinceMs < MAX_NEXT_MS;
-    const intervalMs = isNextOfLate ? POLL_MS.next : isShort ? POLL_MS.short : POLL_MS.content;
+    const expectsPermit = this.#nextSinceMs <= nowMs && nowMs - this.#nextSinceMs < MAX_NEXT_MS;
+    const intervalMs = expectsPermit ? POLL_MS.next : isShort ? POLL_MS.short : POLL_MS.content;
     const pollAtMs = (Math.floor((nowMs - phaseMs) / intervalMs) + 1) * intervalMs + phaseMs;
     const turnEndsAtMs = isAnyoneLeftOut(entries, own) ? this.#turnSinceMs + TURN_MS : Infinity;
     return Math.min(pollAtMs, turnEndsAtMs > nowMs ? turnEndsAtMs : Infinity);
@@ -241,13 +245,18 @@ export class Cap {
 /** Returns true if `own` has a share, while another worker that wants a permit has none. */
 function isAnyoneLeftOut(entries: readonly CapEntry[], own: CapEntry): boolean {
   const shares = deal(entries);
-  return shares[entries.indexOf(own)]! > 0 &&
-    entries.some(({ wanted }, index) => wanted > 0 && shares[index] === 0);
+  return shares[entries.indexOf(own)]! > 0 && firstLeftOut(entries, shares) !== undefined;
 }
 
 /** Returns true if another worker has yet to give up part of the share of `own`, or does so next. */
 function isNext(entries: readonly CapEntry[], own: CapEntry): boolean {
   const shares = deal(entries);
-  const firstLeftOut = entries.find(({ wanted }, index) => wanted > 0 && shares[index] === 0);
-  return shares[entries.indexOf(own)]! > own.held || firstLeftOut === own;
+  return shares[entries.indexOf(own)]! > own.held || firstLeftOut(entries, shares) === own;
+}
+
+function firstLeftOut(
+  entries: readonly CapEntry[],
+  shares: readonly number[],
+): CapEntry | undefined {
+  return entries.find(({ wanted }, index) => wanted > 0 && shares[index] === 0);
 }

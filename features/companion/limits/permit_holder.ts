@@ -51,7 +51,7 @@ export interface PermitHolderParts {
 /** Implements {@linkcode PermitHolder}, which documents the public members. */
 export class StoredPermits implements PermitHolder {
   readonly #parts: PermitHolderParts;
-  readonly #limits: NamedCaps;
+  readonly #options: NamedCaps;
   readonly #onChange: () => void;
   readonly #worker: string = uuid().replaceAll("-", "").slice(-16);
   readonly #phaseMs: number;
@@ -74,13 +74,13 @@ export class StoredPermits implements PermitHolder {
   /** Starts the loop, whose calls all run in the current async context. */
   constructor(
     parts: PermitHolderParts,
-    limits: NamedCaps,
+    options: NamedCaps,
     onChange: () => void,
     random: number,
   ) {
     this.#phaseMs = Math.floor(random * MAX_PHASE_MS);
     this.#parts = parts;
-    this.#limits = limits;
+    this.#options = options;
     this.#onChange = onChange;
     this.#sweepAtMs = this.#nowMs + SWEEP_INTERVAL_MS;
     void this.#loop();
@@ -143,7 +143,7 @@ export class StoredPermits implements PermitHolder {
   }
 
   #addCap(key: CapKey): void {
-    const { name, max, perKey } = this.#limits;
+    const { name, max, perKey } = this.#options;
     const cap = this.#capWithId(capIdOf(this.#parts.names, name, key));
     cap.max = (key === null ? max : perKey)!;
     this.#capsByKey.set(key, cap);

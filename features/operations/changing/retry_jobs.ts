@@ -311,10 +311,12 @@ async function choiceWarnings(
 
 function choiceNotes({ taken, skipped }: RetryChoice): string[] {
   const notes: string[] = [];
-  const spentCount = [...taken.values()].filter(({ isLeftover: isSpent }) => isSpent).length;
-  if (spentCount > 0) {
+  const leftoverCount = [...taken.values()].filter(({ isLeftover }) => isLeftover).length;
+  if (leftoverCount > 0) {
     notes.push(
-      `${spentCount} of the plan's dead letters ${spentCount === 1 ? "was" : "were"} already ` +
+      `${leftoverCount} of the plan's dead letters ${
+        leftoverCount === 1 ? "was" : "were"
+      } already ` +
         "retried, and will be removed without another retry.",
     );
   }

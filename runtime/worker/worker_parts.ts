@@ -1,5 +1,5 @@
 /**
- * The parts of a `Worker` that its periodic checks and its health report read.
+ * The parts of a `Worker` that its periodic checks, its health report and the companion read.
  *
  * @module
  */

@@ -9,18 +9,20 @@
  */
 
 import type { Clock } from "../../../core/clock.ts";
+import { decodeUtf8Lossy } from "../../../core/text.ts";
 import { sleep } from "../../../internal/util/timeouts.ts";
 import type { Delivery } from "../../../transports/kit/transport.ts";
 
 /** The longest wait for one claim, so that a store that hangs cannot block handlers. */
 const MAX_WAIT_MS = 1_000;
 
-const decoder = new TextDecoder();
+/** A long body is recognized by this many bytes at each end, where an envelope has its ids. */
+const END_BYTES = 256;
 
 type WithDelivery = { readonly delivery: Delivery };
 
 interface Claim {
-  /** The claim's message bodies as text, by which a delivery is recognized as one of them. */
+  /** The fingerprints of the claim's bodies, by which a delivery is recognized as one of them. */
   readonly bodies: ReadonlySet<string>;
   readonly removed: Promise<void>;
 }
@@ -37,7 +39,7 @@ export class PendingRemovals {
   /** Registers a claim's messages. Call the returned function once the removal has been tried. */
   add(messages: readonly { readonly body: Uint8Array }[]): () => void {
     const { promise: removed, resolve } = Promise.withResolvers<void>();
-    const claim = { bodies: new Set(messages.map(({ body }) => decoder.decode(body))), removed };
+    const claim = { bodies: new Set(messages.map(({ body }) => fingerprintOf(body))), removed };
     this.#claims.add(claim);
     return () => {
       this.#claims.delete(claim);
@@ -51,11 +53,21 @@ export class PendingRemovals {
    */
   waitOf(batch: WithDelivery | readonly WithDelivery[]): Promise<unknown> | undefined {
     if (this.#claims.size === 0) return undefined;
-    const deliveredBodies = [batch].flat().map(({ delivery }) => decoder.decode(delivery.body));
+    const deliveredBodies = [batch].flat().map(({ delivery }) => fingerprintOf(delivery.body));
     const claim = [...this.#claims].find(({ bodies }) =>
       deliveredBodies.some((body) => bodies.has(body))
     );
     return claim &&
       sleep(this.#clock, MAX_WAIT_MS, claim.removed).then(() => this.#claims.delete(claim));
   }
+}
+
+/**
+ * A false match only makes a handler wait for one removal. Whole bodies would be slow to compare,
+ * because V8 hashes a long string by its length alone.
+ */
+function fingerprintOf(body: Uint8Array): string {
+  if (body.length <= 2 * END_BYTES) return decodeUtf8Lossy(body);
+  const [head, tail] = [body.subarray(0, END_BYTES), body.subarray(-END_BYTES)];
+  return `${body.length}${decodeUtf8Lossy(head)}${decodeUtf8Lossy(tail)}`;
 }

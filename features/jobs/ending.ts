@@ -12,8 +12,7 @@ import { markDropped } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
 import { expiryOf, isFinal, isUsableId, type Retention, toErrorFields } from "./record_format.ts";
 import type { Records } from "./record_store.ts";
-import { isOwnedBy } from "./split_messages.ts";
-import { belongsToOtherStart } from "./starts.ts";
+import { isForeignTo } from "./split_messages.ts";
 
 /** A message that will not be delivered again unless someone resends it. */
 export interface EndedMessage {
@@ -49,7 +48,7 @@ export async function failJobOfMessage(
       // The same id can be on two queues, or be reused. So the record must match the message's
       // queue, its URN if both are known, and its version if the record has one.
       isSameJob = record?.queue === queue && (!urn || !record.urn || record.urn === urn) &&
-        !belongsToOtherStart(record, { messageVersion }) && isOwnedBy(record, { seed });
+        !isForeignTo(record, { messageVersion, seed });
       wasUnfinished = isSameJob && !isFinal(record!.state);
       if (!wasUnfinished) return undefined;
       const failedRecord = { ...record!, state: "failed", updatedAtMs: records.now() } as const;

@@ -12,7 +12,6 @@ import { DeferError } from "../../core/errors.ts";
 import { codeOf } from "../../core/thrown.ts";
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
-import { eraseReplacedParts } from "./erasing.ts";
 import { type Groups, statusesOf } from "./groups.ts";
 import type { JobRun } from "./job_run.ts";
 import { assertPartsAreDone, partsGoneError } from "./part_check.ts";
@@ -25,6 +24,7 @@ import {
   toStoredMessage,
 } from "./record_format.ts";
 import type { Records } from "./record_store.ts";
+import { restartIf } from "./restarting.ts";
 import { roleOf } from "./split_messages.ts";
 import type { Splitter } from "./splitting.ts";
 import { awaitStore, throwStoreOutage } from "./store_waits.ts";
@@ -62,7 +62,7 @@ export class HandlerCalls {
     ctx["~run"].throwIfRerunRequested();
     // This is inside the plugins, or a message that `idempotent` skips would wipe the old result.
     if (run && startsOver(run, run.storedJob.record, after !== undefined)) {
-      await awaitStore(ctx, this.#restart(run, after !== undefined));
+      await awaitStore(ctx, this.#restart(ctx, run, after !== undefined));
       assertMayContinue(ctx, run);
     }
     let checkedParts: JobStatus[] | undefined;
@@ -82,9 +82,15 @@ export class HandlerCalls {
   }
 
   /** Replaces the record of a parent that has ended, so that a new message gets its own parts. */
-  async #restart(run: JobRun, createsParts: boolean): Promise<void> {
-    const replaced = await run.restartIf((record) => startsOver(run, record, createsParts));
-    await eraseReplacedParts(this.#records, replaced);
+  #restart(ctx: MessageContext, run: JobRun, createsParts: boolean): Promise<void> {
+    return run.writeInTurn(() =>
+      restartIf(
+        this.#records,
+        ctx,
+        run.storedJob,
+        (record) => startsOver(run, record, createsParts),
+      )
+    );
   }
 
   /** Returns the statuses of a parent's parts if all are done, which saves the handler a read. */

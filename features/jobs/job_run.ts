@@ -16,7 +16,7 @@ import { projectionOf } from "../../core/projection.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { MAX_DELAY_MS } from "../../runtime/api/retry.ts";
 import { versionOf } from "../companion/timers/versions.ts";
-import { inheritedCancelTime, precedesCancel } from "./cancelling.ts";
+import { precedesCancel } from "./cancelling.ts";
 import {
   expiryOf,
   type HandlerOutput,
@@ -29,8 +29,14 @@ import {
 } from "./record_format.ts";
 import { stringifyStored } from "./record_json.ts";
 import type { Edit, Records, VersionedRecord } from "./record_store.ts";
-import { isOwnedBy, type MessageOfJob, type Role, roleOf, seedIn } from "./split_messages.ts";
-import { belongsToOtherStart } from "./starts.ts";
+import {
+  isForeignTo,
+  isOwnedBy,
+  type MessageOfJob,
+  type Role,
+  roleOf,
+  seedIn,
+} from "./split_messages.ts";
 
 /** A _heartbeat_ stores the state `running`. A job that finishes before the first one skips it. */
 const FIRST_HEARTBEAT_MS = 200;
@@ -122,11 +128,6 @@ export class JobRun implements MessageOfJob {
 
   get consumer(): string {
     return this.#ctx["~copyFor"] ?? this.#ctx.queue;
-  }
-
-  /** Returns true if the record is that of another message with the same id. */
-  isForeign(record: JobRecord | undefined): boolean {
-    return belongsToOtherStart(record, this) || !isOwnedBy(record, this);
   }
 
   /** The stored progress from which the handler may resume, if any. */
@@ -227,7 +228,7 @@ export class JobRun implements MessageOfJob {
     const fetchedJob = await this.#records.read(this.#ctx.messageId).catch(() => jobBeforeRead);
     // The id may be restarted as soon as this job is done. Keep the old record then, because this
     // run still needs it to expire the job's parts.
-    if (this.storedJob.record?.state === "done" && this.isForeign(fetchedJob.record)) {
+    if (this.storedJob.record?.state === "done" && isForeignTo(fetchedJob.record, this)) {
       return;
     }
     // If `this.storedJob` changed during the read, the result may be stale. Then accept only a cancel.
@@ -252,7 +253,7 @@ export class JobRun implements MessageOfJob {
     const { messageId, attempt } = this.#ctx;
     const edit: Edit = (record) =>
       record?.state === "cancelled" && record.attempt < attempt &&
-        !this.isForeign(record)
+        !isForeignTo(record, this)
         ? { record: { ...record, attempt } }
         : undefined;
     return this.#records.change(messageId, edit, storedJob);
@@ -265,19 +266,6 @@ export class JobRun implements MessageOfJob {
       return next && { record: next };
     };
     return this.writeInTurn(() => this.#records.change(this.#ctx.messageId, edit, this.storedJob));
-  }
-
-  /** Gives the id to this message as a new job, if `mayReplace` allows. Returns the old record. */
-  async restartIf(
-    mayReplace: (record: JobRecord | undefined) => boolean,
-  ): Promise<JobRecord | undefined> {
-    let replaced: JobRecord | undefined;
-    const edit: Edit = (record) => {
-      replaced = mayReplace(record) ? record : undefined;
-      return replaced && { record: restartedRecord(this.#ctx, replaced, this.#records.now()) };
-    };
-    await this.writeInTurn(() => this.#records.change(this.#ctx.messageId, edit, this.storedJob));
-    return replaced;
   }
 
   /** Runs a write after this run's earlier ones, and keeps the record that it returns. */
@@ -320,7 +308,7 @@ export class JobRun implements MessageOfJob {
     record: JobRecord | undefined,
     { failure, delayMs = 0, ...change }: RunChange,
   ): JobRecord | undefined {
-    if (this.isForeign(record)) return undefined;
+    if (isForeignTo(record, this)) return undefined;
     // A parent whose record has expired would not own a new one, so it stores only how it ends.
     if (record === undefined && this.seed !== undefined && !isFinal(change.state)) return undefined;
     const { attempt, queue, urn } = this.#ctx;
@@ -372,22 +360,4 @@ export class JobRun implements MessageOfJob {
     const recordWhenDue = { ...changedRecord, updatedAtMs: updatedAtMs + addedMs };
     return { ...changedRecord, expiresAtMs: expiryOf(recordWhenDue, this.#retention) };
   }
-}
-
-/** Returns the record of a new job, which a received message starts in place of an ended one. */
-export function restartedRecord(
-  { queue, urn, delivery }: MessageContext,
-  replaced: JobRecord,
-  nowMs: number,
-): JobRecord {
-  const cancelledAtMs = inheritedCancelTime(replaced, delivery.body);
-  const record = {
-    state: "waiting",
-    attempt: 0,
-    queue,
-    urn,
-    cancelledAtMs,
-    updatedAtMs: nowMs,
-  } as const;
-  return { ...record, expiresAtMs: expiryOf(record) };
 }

@@ -7,7 +7,7 @@
  *   attempt ended. User middleware can still fail after the handler, so a job is `done` only when
  *   all middleware has returned.
  * - `callHandler` wraps the handler itself; see `handler_calls.ts`.
- * - `failed` is the `onFinalFailure` hook.
+ * - `storeFailure` is the `onFinalFailure` hook.
  *
  * The idempotency plugin writes a _mark_ when a message is handled, and skips marked messages. No
  * later attempt could produce the result again, so the result is stored before the mark, unless the
@@ -28,10 +28,9 @@ import type { MessageContext, WaitingJobs } from "../../runtime/api/context.ts";
 import { isFinalFailure, requestedDelayMs } from "../../runtime/delivery/decide.ts";
 import { toDependencyError } from "../../runtime/delivery/outage.ts";
 import { isNewJobAfterCancel, markDropped, precedesExpiry } from "./cancelling.ts";
-import { eraseReplacedParts } from "./erasing.ts";
 import type { Groups } from "./groups.ts";
 import { HandlerCalls, idInUseError, type JobRoute, tryStoreResult } from "./handler_calls.ts";
-import { JobRun, restartedRecord, type RunChange } from "./job_run.ts";
+import { JobRun, type RunChange } from "./job_run.ts";
 import type { PartBuilder } from "./new_parts.ts";
 import {
   hasOutput,
@@ -43,6 +42,8 @@ import {
 } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import { partsRunningError, waitForRedrivenParts } from "./redrive_wait.ts";
+import { restartedRecord, restartIf } from "./restarting.ts";
+import { isForeignTo } from "./split_messages.ts";
 import { Splitter } from "./splitting.ts";
 import { StartReads } from "./start_reads.ts";
 import { awaitStore, throwStoreOutage } from "./store_waits.ts";
@@ -179,7 +180,10 @@ export class JobWorker {
     });
     this.#hasLastReadFailed = false;
     if (job.expiredCancel) job = await this.#applyExpiredCancel(ctx, job, job.expiredCancel);
-    if (job.record?.state === "cancelled") job = await this.#restartIfNewMessage(ctx, job);
+    if (job.record?.state === "cancelled") {
+      const { body } = ctx.delivery;
+      job = await restartIf(this.#records, ctx, job, (record) => isNewJobAfterCancel(record, body));
+    }
     const run = new JobRun(this.#records, ctx, job, this.#retention);
     this.#jobRuns.set(ctx["~run"], run);
     return run;
@@ -192,17 +196,6 @@ export class JobWorker {
     const reads = this.#startReads.get(waiting) ?? new StartReads(this.#records, waiting);
     this.#startReads.set(waiting, reads);
     return reads.read({ id: ctx.messageId, delivery: ctx.delivery });
-  }
-
-  /** Replaces a cancelled record with a `waiting` one if this message is a new job with that id. */
-  async #restartIfNewMessage(ctx: MessageContext, job: VersionedRecord): Promise<VersionedRecord> {
-    let replaced: JobRecord | undefined;
-    const restartedJob = await this.#records.change(ctx.messageId, (record) => {
-      replaced = isNewJobAfterCancel(record, ctx.delivery.body) ? record : undefined;
-      return replaced && { record: restartedRecord(ctx, replaced, this.#records.now()) };
-    }, job);
-    await eraseReplacedParts(this.#records, replaced);
-    return restartedJob;
   }
 
   /**
@@ -262,7 +255,7 @@ export class JobWorker {
    * Stores the final failure of a job, once per delivery. Returns false if only a duplicate of a
    * split job's message has failed.
    */
-  async failed(error: unknown, ctx: MessageContext): Promise<boolean> {
+  async storeFailure(error: unknown, ctx: MessageContext): Promise<boolean> {
     if (!isUsableId(ctx.messageId) || this.#deliveriesWithStoredFailure.has(ctx.delivery)) {
       return true;
     }
@@ -281,7 +274,7 @@ export class JobWorker {
       run.storedJob.record!.state === "failed";
     if (mayChangeState || run.isResultMissing) await run.write(change);
     const record = run.storedJob.record!;
-    if (run.isForeign(record)) return;
+    if (isForeignTo(record, run)) return;
     if (record.parentId !== undefined) await this.#groups.recordPartChange(id, record);
     if (run.isCancelled) {
       // The cancel may have come too late, so record how far the job got.
@@ -315,7 +308,7 @@ function changeAfterError(
     return needsWrite ? { state: "waiting", delayMs } : undefined;
   }
   if (isFinalFailure(error, ctx.attempt, retries.maxAttempts)) {
-    // `JobWorker.failed` stores the final failure in a new run, so save this run's progress now.
+    // `JobWorker.storeFailure` stores the final failure in a new run, so save this run's progress now.
     return run.hasNewProgress ? { state: "running" } : undefined;
   }
   const delayMs = requestedDelayMs(error, "retry_after") ?? retries.delayMsAfter(ctx.attempt);

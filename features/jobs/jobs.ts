@@ -32,7 +32,8 @@ import type { JobRoute } from "./handler_calls.ts";
 import { JobWorker, type RetryRules } from "./job_worker.ts";
 import { MessageEnds } from "./message_ends.ts";
 import { PartBuilder } from "./new_parts.ts";
-import { checkJobOptions, JobPublisher } from "./publishing.ts";
+import { checkJobOptions } from "./option_checks.ts";
+import { JobPublisher } from "./publishing.ts";
 import { isUsableId, MAX_ID_LENGTH, type Retention, statusOf } from "./record_format.ts";
 import { Records } from "./record_store.ts";
 import { snapshotOf, withSnapshots } from "./snapshot.ts";
@@ -219,8 +220,9 @@ export class Jobs {
       {
         ...options,
         onFinalFailure: async (error, ctx) => {
-          const hasFailed = await (await this.#loadWorker()).failed(error, asMessageContext(ctx));
-          if (hasFailed) await onFinalFailure?.(error, ctx);
+          const worker = await this.#loadWorker();
+          const hasJobFailed = await worker.storeFailure(error, asMessageContext(ctx));
+          if (hasJobFailed) await onFinalFailure?.(error, ctx);
         },
       },
     );

@@ -24,15 +24,8 @@
  */
 
 import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
-import {
-  checkOptions,
-  duration,
-  type OptionCheck,
-  refuseOption,
-} from "../../internal/util/option_checks.ts";
 import { withTimeout } from "../../internal/util/timeouts.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
-import { acceptAnyValue, PUBLISH_CHECKS } from "../../runtime/api/publish_options.ts";
 import { eraseReplacedParts } from "./erasing.ts";
 import { DirectSends } from "./direct_sends.ts";
 import {
@@ -50,80 +43,14 @@ import {
 import { PendingSend } from "./pending_send.ts";
 import type { JobRecord } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
-import { withSnapshots } from "./snapshot.ts";
-import type { JobPart, JobPublishOptions } from "./types.ts";
+import type { JobPublishOptions } from "./types.ts";
 
-const MAX_PARTS = 20_000;
 /** The time between the timeout of a send and the due time of its fallback. */
 const FALLBACK_MARGIN_MS = 15_000;
 /** How often a publish that waits for a reconnect checks whether its client has closed. */
 const CONNECTION_POLL_MS = 250;
 
 type Route = "plain" | "ordered" | "direct" | "timer";
-
-/** Returns a check that refuses any value but `false`. `requirement` goes into the error. */
-function forbiddenOption(requirement: string): OptionCheck {
-  return (name, value) => void (value === false || refuseOption(name, value, requirement));
-}
-
-function checkRestart(name: string, value: unknown): void {
-  if (typeof value === "boolean" || value === "finished") return;
-  refuseOption(name, value, 'true, false or "finished"');
-}
-
-const refuseCancelable = /* @__PURE__ */ forbiddenOption(
-  "omitted, because jobs.cancel() can cancel any job",
-);
-
-/**
- * Validates the options of a job, and those of its parts in the option `after`.
- *
- * @throws {BabelQueueError} `invalid_option`.
- */
-export function checkJobOptions(rawOptions: JobPublishOptions): JobPublishOptions {
-  const checks = {
-    ...PUBLISH_CHECKS,
-    cancelable: refuseCancelable,
-    restart: checkRestart,
-    deadlineMs: duration(1),
-    after: acceptAnyValue,
-  };
-  const { after, ...options } = checkOptions(rawOptions, checks);
-  if (options.restart !== undefined && options.messageId === undefined) {
-    refuseOption("restart", options.restart, "omitted unless 'messageId' is set");
-  }
-  if (after === undefined) {
-    const { deadlineMs } = options;
-    if (deadlineMs !== undefined) {
-      refuseOption("deadlineMs", deadlineMs, "omitted unless 'after' is set");
-    }
-    return options;
-  }
-  return { ...options, after: checkParts(after) };
-}
-
-/**
- * Validates a list of parts, and returns a copy that later changes of the list do not affect.
- *
- * @throws {BabelQueueError} `invalid_option`.
- */
-export function checkParts(after: unknown): JobPart[] {
-  const { timeoutMs: _timeoutMs, signal: _signal, ...messageChecks } = PUBLISH_CHECKS;
-  const partChecks = {
-    ...messageChecks,
-    cancelable: refuseCancelable,
-    messageId: forbiddenOption("omitted, because a part's id is derived from its parent job"),
-    message: acceptAnyValue,
-    data: acceptAnyValue,
-  };
-  if (!Array.isArray(after)) return refuseOption("after", after, "an array of parts");
-  if (after.length > MAX_PARTS) refuseOption("after.length", after.length, `at most ${MAX_PARTS}`);
-  return Array.from(after as JobPart[], (part, index) => {
-    const name = `after[${index}]`;
-    if (part instanceof Promise) refuseOption(name, part, "a part; await it, as with Promise.all");
-    return withSnapshots(checkOptions(part, partChecks, `${name}.`));
-  });
-}
 
 export class JobPublisher {
   readonly #client: ClientInternals;

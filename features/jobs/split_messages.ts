@@ -58,6 +58,14 @@ export function isOwnedBy(
   return record.group.splitFrom === undefined || record.group.seed === message.seed;
 }
 
+/** Returns true if the record is that of another message with the same id. */
+export function isForeignTo(
+  record: JobRecord | undefined,
+  message: Pick<MessageOfJob, "seed" | "messageVersion">,
+): boolean {
+  return belongsToOtherStart(record, message) || !isOwnedBy(record, message);
+}
+
 /** Returns the seed in a message's `meta`. Every parent's message has one, split or not. */
 export function seedIn(meta: unknown): string | undefined {
   const seed: unknown = (meta as Record<string, unknown> | null | undefined)?.[PARTS_MEMBER];

@@ -23,8 +23,8 @@ import { initialDeadline, newGroup, partIdsOf } from "./groups.ts";
 import type { JobRun } from "./job_run.ts";
 import { computeDueTime, type PreparedMessage } from "./new_job.ts";
 import type { PartBuilder } from "./new_parts.ts";
+import { checkParts } from "./option_checks.ts";
 import { copyAsParent } from "./parent_copy.ts";
-import { checkParts } from "./publishing.ts";
 import {
   type Group,
   type JobRecord,

@@ -1,0 +1,39 @@
+/**
+ * Gives the id of a job that has ended to a message that a worker has received. Such a message comes
+ * from the outbox, `bq.publish` or another SDK, so no publisher has replaced the old record.
+ *
+ * @module
+ */
+
+import type { MessageContext } from "../../runtime/api/context.ts";
+import { inheritedCancelTime } from "./cancelling.ts";
+import { eraseReplacedParts } from "./erasing.ts";
+import { expiryOf, type JobRecord } from "./record_format.ts";
+import type { Records, VersionedRecord } from "./record_store.ts";
+
+/** Replaces the job's record with a `waiting` one if `mayReplace` allows. Returns the record. */
+export async function restartIf(
+  records: Records,
+  ctx: MessageContext,
+  job: VersionedRecord,
+  mayReplace: (record: JobRecord | undefined) => boolean,
+): Promise<VersionedRecord> {
+  let replaced: JobRecord | undefined;
+  const restarted = await records.change(ctx.messageId, (record) => {
+    replaced = mayReplace(record) ? record : undefined;
+    return replaced && { record: restartedRecord(ctx, replaced, records.now()) };
+  }, job);
+  await eraseReplacedParts(records, replaced);
+  return restarted;
+}
+
+/** Returns the record of the new job. */
+export function restartedRecord(
+  { queue, urn, delivery }: MessageContext,
+  replaced: JobRecord,
+  updatedAtMs: number,
+): JobRecord {
+  const cancelledAtMs = inheritedCancelTime(replaced, delivery.body);
+  const record = { state: "waiting", attempt: 0, queue, urn, cancelledAtMs, updatedAtMs } as const;
+  return { ...record, expiresAtMs: expiryOf(record) };
+}

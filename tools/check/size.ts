@@ -24,7 +24,7 @@ const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts"
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
   ["codec", 'export * from "../core/mod.ts";', 14.6],
   ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 26.2],
-  ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.3],
+  ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.5],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.4],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.8],
   ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 100.7],

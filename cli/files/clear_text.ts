@@ -207,7 +207,7 @@ function findReplacements(stages: EditStages<unknown>, at: Position): Replacemen
 }
 
 /** Recognizes a ciphertext by its form, also after a key id, as in `<customer>:<base64>`. */
-function looksEncrypted(value: unknown): boolean {
+export function looksEncrypted(value: unknown): boolean {
   if (typeof value !== "string" || CHECKSUM_PREFIX.test(value)) return false;
   return isCiphertext(value.slice(value.lastIndexOf(":") + 1));
 }

@@ -30,10 +30,19 @@ export interface RetryScope {
   readonly where?: string | undefined;
 }
 
+/** The form field with which the user agrees to store a plan's `clearFields` unencrypted. */
+export const CLEAR_TEXT_FIELD = "clearText";
+
+/** A plan, with what only the inspector knows about it. */
+export interface InspectorPlan extends Plan {
+  /** The paths of the unencrypted fields that an edit adds to messages with encrypted fields. */
+  readonly clearFields?: readonly string[];
+}
+
 /** A plan and its state. It has started once `progress` is set, and finished once `report` is. */
 export interface TrackedPlan {
   readonly id: string;
-  readonly plan: Plan;
+  readonly plan: InspectorPlan;
   /** The jobs to retry. Set only if the plan is a retry of jobs. */
   readonly retryOf?: RetryScope | undefined;
   /** The work queue whose dead letters or timers (delayed messages) the plan affects. */
@@ -68,6 +77,12 @@ export function actionOf(
   { plan, retryOf }: Pick<TrackedPlan, "plan" | "retryOf">,
 ): Plan["action"] | "retry" {
   return retryOf === undefined ? plan.action : "retry";
+}
+
+/** Returns true if the plan cannot start, because the user has not agreed to its `clearFields`. */
+export function needsClearTextConsent({ plan, request }: TrackedPlan): boolean {
+  return Boolean(plan.clearFields?.length) &&
+    !request.form.some(([name, value]) => name === CLEAR_TEXT_FIELD && value === "true");
 }
 
 /** The plans of one inspector. Cached plans expire, but a plan is always found while it runs. */
@@ -110,6 +125,11 @@ export class Plans {
   /** Applies the plan in the background, unless it has started. `rate` is messages per second. */
   start(tracked: TrackedPlan, rate: number | undefined): void {
     if (tracked.progress !== undefined) return;
+    if (needsClearTextConsent(tracked)) {
+      const message = "Cannot start this plan: it stores new fields unencrypted. Confirm that on " +
+        "the plan's page first.";
+      throw new HTTPException(409, { message });
+    }
     if (this.#running.size >= MAX_RUNNING_PLANS) {
       const message =
         `Cannot start this plan: ${MAX_RUNNING_PLANS} other plans are running. Wait for one to ` +

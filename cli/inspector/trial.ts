@@ -17,9 +17,18 @@ export interface Fate {
   readonly message: FoundMessage;
   /**
    * `notSent` means that the message is still where the plan found it. A message that was not found
-   * is `gone` if it has an id and the search was complete, and otherwise `unknown`.
+   * is `gone` if it has an id and the search was complete, and otherwise `unknown`. A `held`
+   * message is with a worker, which may be running it or waiting to retry it.
    */
-  readonly state: "notSent" | "waiting" | "running" | "dead" | "gone" | "unknown";
+  readonly state:
+    | "notSent"
+    | "waiting"
+    | "running"
+    | "retrying"
+    | "held"
+    | "dead"
+    | "gone"
+    | "unknown";
   /** The new error, if the message was dead-lettered again. */
   readonly error?: string;
   /** The queue that holds the message, if it was dead-lettered again. */
@@ -53,7 +62,10 @@ export async function fatesOf(site: Site, { plan, queue }: TrackedPlan): Promise
 }
 
 /** Derives a message's state from the search result. Returns `{}` if the result does not tell. */
-function observedFate(original: FoundMessage, { messages, running }: FindResult): Partial<Fate> {
+function observedFate(
+  original: FoundMessage,
+  { messages, running, jobs }: FindResult,
+): Partial<Fate> {
   const copies = messages.filter(({ id }) => id === original.id);
   const failedAtMs = ({ deadLetter }: FoundMessage): number => deadLetter?.failedAtMs ?? 0;
   const isTimer = (message: FoundMessage): boolean => "dueAtMs" in message;
@@ -61,10 +73,18 @@ function observedFate(original: FoundMessage, { messages, running }: FindResult)
   const isStillAtSource = (copy: FoundMessage): boolean =>
     copy.ref === original.ref && copy.queue === original.queue &&
     isTimer(copy) === isTimer(original);
-  if (running.some(({ messageId }) => messageId === original.id)) return { state: "running" };
+  const awaitsRetry = (copy: FoundMessage): boolean =>
+    copy.deadLetter === null && copy.state === "delayed" && copy.attempts > 0 &&
+    !isStillAtSource(copy);
+  const jobState = jobs?.find(({ id }) => id === original.id)?.state;
+  // Test this first, because a worker's report of its running handlers can be seconds old.
+  if (jobState === "retrying" || copies.some(awaitsRetry)) return { state: "retrying" };
+  if (jobState === "running" || running.some(({ messageId }) => messageId === original.id)) {
+    return { state: "running" };
+  }
   if (copies.some(isStillAtSource)) return { state: "notSent" };
   const liveCopy = copies.find(({ deadLetter }) => deadLetter === null);
-  if (liveCopy) return { state: liveCopy.state === "inFlight" ? "running" : "waiting" };
+  if (liveCopy) return { state: liveCopy.state === "inFlight" ? "held" : "waiting" };
   // A dead letter with the same id that failed before the original is not from this trial.
   const deadCopy = copies.find((copy) => failedAtMs(copy) >= failedAtMs(original));
   if (deadCopy === undefined) return {};

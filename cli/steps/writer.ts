@@ -106,11 +106,8 @@ export async function write(
   const { where, dryRun = false } = options;
   const { keep: backupFile, details = [] } = writer;
   const bq = await (writer.client?.() ?? session.client());
-  const rawPlan = await writer.plan(bq, backupFile && ((lines) => backupFile.add(lines)));
+  const plan = await writer.plan(bq, backupFile && ((lines) => backupFile.add(lines)));
   session.io.signal.throwIfAborted();
-  const plan = session.guessesCompanion && !rawPlan.timers
-    ? withoutNoWorkerClaims(rawPlan)
-    : rawPlan;
   const action = writer.action ?? plan.action;
   const noun = action === "retry" ? "job" : plan.timers ? "timer" : "message";
   const proposal: Proposal = { plan, action, noun, where, details, dryRun };
@@ -158,18 +155,4 @@ async function askAndApply(
       showProgress(done + failed, count);
     return plan.apply({ signal, onProgress, rate });
   });
-}
-
-/**
- * Removes a plan's claims that a queue has no workers: counts of 0 become null (unknown), and the
- * warnings are dropped. Workers register in a store called the companion. If the CLI has only
- * guessed which store that is, their absence from it proves nothing.
- */
-function withoutNoWorkerClaims(plan: Plan): Plan {
-  const consumers = Object.entries(plan.consumers).map(([name, count]) => [name, count || null]);
-  return {
-    ...plan,
-    consumers: Object.fromEntries(consumers),
-    warnings: plan.warnings.filter((warning) => !plan.noWorkerWarnings?.includes(warning)),
-  };
 }

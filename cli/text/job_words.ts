@@ -50,12 +50,19 @@ export function noneFound(
   urn: string | undefined,
 ): string {
   const withUrn = urn === undefined ? "" : " with this URN";
-  return `No ${state} job${withUrn} was found${isOnlyPage ? "" : " on this page of results"}.`;
+  const scope = isOnlyPage ? "" : " on this page of results";
+  return `No ${state} job${withUrn} was found${scope}.${wildcardHint(urn)}`;
 }
 
 /** Reports that the list of active jobs is empty. */
 export function noJobs(urn: string | undefined): string {
-  return `No job${urn === undefined ? "" : " with this URN"} is running or waiting for its parts.`;
+  const withUrn = urn === undefined ? "" : " with this URN";
+  return `No job${withUrn} is running or waiting for its parts.${wildcardHint(urn)}`;
+}
+
+function wildcardHint(urn: string | undefined): string {
+  if (urn === undefined || urn.includes("*")) return "";
+  return ` To match part of a URN, use *, as in '*${urn}*'.`;
 }
 
 /** Shown when the list of active jobs is incomplete, because it reached its read limit. */
@@ -71,6 +78,20 @@ export const NO_RECORD: string =
 /** Returns true if the job has not finished, and so can be cancelled. */
 export function isUnfinished({ state }: FoundJob): boolean {
   return state === "waiting" || state === "running" || state === "retrying";
+}
+
+/** Returns true if a drop has failed the job, which therefore has no dead letter. */
+export function wasDropped({ state, error }: FoundJob): boolean {
+  // This text is part of the stored record, and so never changes.
+  return state === "failed" && error?.message === "An operator has dropped its message";
+}
+
+/** Returns true if a retry has something to run: the job itself, or its failed parts. */
+export function canRetry(job: JobDetails): boolean {
+  if (job.state === "failed") return !wasDropped(job);
+  const { state, failedParts = [], otherParts = [] } = job;
+  return state !== "cancelled" &&
+    (!failedParts.every(wasDropped) || otherParts.some(({ parts }) => parts?.failed));
 }
 
 /** Describes how many of a job's parts have ended, and how; undefined if it has no parts. */

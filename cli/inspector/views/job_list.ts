@@ -136,7 +136,7 @@ function renderTabsAndFilter(site: Site, { state, urn }: JobQuery): Html {
       ${state && html`<input type="hidden" name="state" value="${state}">`}
       <span class="field">
         ${icon("search")}
-        <input name="urn" value="${urn}" aria-label="URN" placeholder="Only the jobs with this URN">
+        <input name="urn" value="${urn}" aria-label="URN" placeholder="A URN, or a pattern with *">
       </span>
       <button class="button">Filter</button>
     </form>

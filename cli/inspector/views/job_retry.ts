@@ -11,6 +11,7 @@
 
 import type { JobDetails } from "@bq/core/operations";
 import { html } from "hono/html";
+import { canRetry } from "../../text/job_words.ts";
 import { HAS_FIELDS } from "../form.ts";
 import { isRetryAdvice } from "../job_selection.ts";
 import type { RetryScope, TrackedPlan } from "../plans.ts";
@@ -18,9 +19,11 @@ import type { Query, Site } from "../site.ts";
 import { displayText, type Html } from "./format.ts";
 import { browseConsentPrompt, layout } from "./layout.ts";
 
-/** Renders a job's Retry button, if the job has failed and the inspector may write. */
-export function retryButton(site: Site, { id, state }: JobDetails): Html | undefined {
-  return state === "failed" ? renderRetryButton(site, { id }, "Retry") : undefined;
+/** Renders the button that retries a job or its failed parts, if the inspector may write. */
+export function retryButton(site: Site, job: JobDetails): Html | undefined {
+  if (!canRetry(job)) return undefined;
+  const label = job.state === "failed" ? "Retry" : "Retry the failed parts";
+  return renderRetryButton(site, { id: job.id }, label);
 }
 
 /** Renders the button that plans a retry of all failed jobs in the list, on all of its pages. */

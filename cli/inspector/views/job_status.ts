@@ -9,11 +9,13 @@ import { type JobDetails, locationOf } from "@bq/core/operations";
 import { html } from "hono/html";
 import {
   cancelEffect,
+  canRetry,
   filterOf,
   isUnfinished,
   partCounts,
   progressOf,
   retryLine,
+  wasDropped,
 } from "../../text/job_words.ts";
 import type { Site } from "../site.ts";
 import { failure } from "./failure.ts";
@@ -86,7 +88,8 @@ export function jobStatusPage(site: Site, job: JobDetails, page?: string): Html 
     ["Parts", partCounts(job)],
     ["Part of", parentId && link(parentId, site.link("jobs", { id: parentId }))],
     ["Error", jobError(job)],
-    ["To retry it", retryCommand(site, job)],
+    [job.state === "failed" ? "To retry it" : "To retry its parts", retryCommand(site, job)],
+    ["To run it", wasDropped(job) ? "Publish it again. A drop leaves no dead letter." : undefined],
   ]);
   const cancelButton = site.options.write === true && isUnfinished(job) &&
     html`<a class="button risky" href="${site.link("cancel", { id })}">Cancel job</a>`;
@@ -150,7 +153,7 @@ export function jobError({ error, cause }: JobDetails): Html | undefined {
 
 /** Renders the CLI command that retries a failed job, for a read-only inspector with no button. */
 function retryCommand({ options }: Site, job: JobDetails): Html | undefined {
-  if (job.state !== "failed" || options.write === true) return undefined;
+  if (!canRetry(job) || options.write === true) return undefined;
   return html`<code>${displayText(retryLine("bq", job), 1_000)}</code>`;
 }
 
@@ -162,7 +165,7 @@ function ownPartsLink(site: Site, part: JobDetails): Html | undefined {
 }
 
 function deadLetterLink(site: Site, job: JobDetails): Html | undefined {
-  if (job.state !== "failed" || job.queue === null) return undefined;
+  if (job.state !== "failed" || job.queue === null || wasDropped(job)) return undefined;
   const href = site.link("messages", { queue: job.queue, dead: true, where: filterOf(job) });
   return html`<a class="button" href="${href}">Find its dead letter</a>`;
 }

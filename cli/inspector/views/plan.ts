@@ -13,14 +13,27 @@
  * @module
  */
 
-import type { FoundMessage, Plan, Progress, Report } from "@bq/core/operations";
+import {
+  type FoundMessage,
+  hasCompanion,
+  type Plan,
+  type Progress,
+  type Report,
+} from "@bq/core/operations";
 import { html } from "hono/html";
 import { JOB_STATES } from "../../text/job_words.ts";
 import { whySkipped } from "../../text/skip_words.ts";
 import { targetStatus } from "../../text/words.ts";
 import { HAS_FIELDS } from "../form.ts";
 import { isRetryAdvice } from "../job_selection.ts";
-import { actionOf, type RetryScope, type TrackedPlan, TRIAL_SIZE } from "../plans.ts";
+import {
+  actionOf,
+  CLEAR_TEXT_FIELD,
+  needsClearTextConsent,
+  type RetryScope,
+  type TrackedPlan,
+  TRIAL_SIZE,
+} from "../plans.ts";
 import type { Query, Site } from "../site.ts";
 import type { Fate } from "../trial.ts";
 import { storedFailure } from "./failure.ts";
@@ -43,6 +56,8 @@ const FATE_LABELS: Readonly<Record<Fate["state"], string>> = {
   notSent: "not sent",
   waiting: "still waiting",
   running: "running",
+  retrying: "retrying",
+  held: "running or retrying",
   gone: "gone from the queue",
   unknown: "unknown",
 };
@@ -62,6 +77,18 @@ function plannedNoun({ plan, retryOf }: TrackedPlan): string {
   return retryOf === undefined ? messageNoun(plan) : "job";
 }
 
+/** A plan that runs a schedule looks like any other timer plan, so this reads the request. */
+function scheduleNameOf({ plan, request }: TrackedPlan): string | undefined {
+  return plan.timers && request.query["schedule"];
+}
+
+function titleOf(tracked: TrackedPlan): string {
+  const scheduleName = scheduleNameOf(tracked);
+  if (scheduleName) return `Run the schedule ${displayText(scheduleName)}`;
+  const { verb } = ACTION_WORDS[actionOf(tracked)];
+  return `${verb} ${countWithNoun(tracked.plan.count, plannedNoun(tracked))}`;
+}
+
 function backLinkLabel({ plan, retryOf }: TrackedPlan): string {
   if (retryOf === undefined) return `Back to the ${messageNoun(plan)}s`;
   return retryOf.id === undefined ? "Back to the failed jobs" : "Back to the job";
@@ -72,8 +99,7 @@ export function planPage(site: Site, tracked: TrackedPlan, fates: readonly Fate[
   const { plan, progress, report, listUrl, retryOf } = tracked;
   const parentPage = retryOf && retryOrigin(site, retryOf);
   const backUrl = parentPage?.href ?? listUrl!;
-  const noun = plannedNoun(tracked);
-  const title = `${ACTION_WORDS[actionOf(tracked)].verb} ${countWithNoun(plan.count, noun)}`;
+  const title = titleOf(tracked);
   const stepIndex = report ? 2 : progress ? 1 : 0;
   const steps = ["Plan", "Progress", "Report"].map((name, index) =>
     html`<li aria-current="${index === stepIndex ? "step" : "false"}">${name}</li>`
@@ -206,8 +232,7 @@ function workQueueOf(
 
 function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: string): Html {
   const { id, plan, queue, where, change, picked: tickedRowCount, retryOf, trialWarning } = tracked;
-  // A plan that runs a schedule looks like any other timer plan, so read the name from the request.
-  const scheduleName = plan.timers && tracked.request.query["schedule"];
+  const scheduleName = scheduleNameOf(tracked);
   const filter = where === ""
     ? `none (all ${messageNoun(plan)}s)`
     : html`<code>${displayText(where, 1_000)}</code>`;
@@ -266,8 +291,17 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
   const hasRateField = plan.count > 1;
   // The button always submits the rate field, whereas a bare POST to the form's URL sets no rate.
   const submitUrl = site.link("apply", { id, ...hasRateField && HAS_FIELDS });
+  const applyForm = html`
+    <form class="foot actions" method="post" action="${site.link("apply", { id })}">
+      <button class="button ${applyButtonClass}" formaction="${submitUrl}">${title}</button>
+      ${!offer?.mainButton && cancelLink}
+      ${hasRateField && rateField}
+    </form>
+    ${variantForms(site, tracked)}
+  `;
   return html`
     ${isDrop && dropWarning}
+    ${clearTextWarning(tracked)}
     ${offer?.notice}
     ${warnings}
     ${notes.map((note) => html`<p class="notice">${displayText(note, 1_000)}</p>`)}
@@ -275,12 +309,7 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
       <div class="toolbar"><h2>Nothing has changed yet</h2></div>
       ${summary}
       ${offer?.mainButton && html`<div class="foot actions">${offer.mainButton}${cancelLink}</div>`}
-      <form class="foot actions" method="post" action="${site.link("apply", { id })}">
-        <button class="button ${applyButtonClass}" formaction="${submitUrl}">${title}</button>
-        ${!offer?.mainButton && cancelLink}
-        ${hasRateField && rateField}
-      </form>
-      ${variantForms(site, tracked)}
+      ${needsClearTextConsent(tracked) ? clearTextConsent(site, tracked, cancelLink) : applyForm}
     </section>
     <section class="card">
       <div class="toolbar"><h2>${sampleTitle}</h2></div>
@@ -294,16 +323,44 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
   `;
 }
 
+function clearTextWarning({ plan: { clearFields = [] } }: TrackedPlan): Html | undefined {
+  if (clearFields.length === 0) return undefined;
+  const text = `${displayText(clearFields.join(", "), 500)} will not be encrypted. Other fields ` +
+    "are, but this inspector cannot tell whether a new field should be. For personal data, use " +
+    "'bq dlq edit' with a config that encrypts the field.";
+  return html`<p class="notice bad">${text}</p>`;
+}
+
+/** Renders the button that creates the same plan with the user's consent to its clear text. */
+function clearTextConsent(site: Site, tracked: TrackedPlan, cancelLink: Html): Html {
+  const controls = html`
+    <input type="hidden" name="trial" value="${`${tracked.isTrial}`}">
+    <button class="button risky" name="${CLEAR_TEXT_FIELD}" value="true">Continue without encryption</button>
+    ${cancelLink}
+  `;
+  return html`<div class="foot">${replanForm(site, tracked, controls)}</div>`;
+}
+
+/** Names the store that a running plan needs and cannot reach, if there is one. */
+function unreachableStore({ bq }: Site, { plan, retryOf }: TrackedPlan): string | undefined {
+  const needsBroker = !(plan.timers && plan.action === "drop");
+  if (needsBroker && !bq.internals.connected()) return "broker";
+  return (plan.timers || retryOf) && bq.health().companion?.error ? "companion" : undefined;
+}
+
 function progressStep(site: Site, tracked: TrackedPlan, { done, total, failed }: Progress): Html {
   const { id, stop: stopController } = tracked;
   const text = `${formatCount(done)} of ${formatCount(total)} ${
     ACTION_WORDS[actionOf(tracked)].past
   }`;
+  const store = unreachableStore(site, tracked);
   return html`
     <section class="card empty">
       <div class="meter" id="meter" data-live>
         <h2>${text}${failed > 0 && `, ${formatCount(failed)} failed`}</h2>
         <progress max="${total}" value="${done + failed}" aria-label="Progress"></progress>
+        ${store &&
+          html`<p class="notice warn">Waiting for the ${store}, which cannot be reached.</p>`}
       </div>
       <p>${stopController.signal.aborted
         ? "Stopping…"
@@ -366,6 +423,16 @@ function missingText(tracked: TrackedPlan, count: number): string {
     `${countWithNoun(count, noun)}, or is holding ${count === 1 ? "it" : "them"}.`;
 }
 
+function whyUnknown({ bq, receiveWarning }: Site): string {
+  if (receiveWarning === undefined) {
+    return "The search was incomplete or a message has no id, so some statuses are unknown. " +
+      "Click an id to search for that message.";
+  }
+  const noReports = hasCompanion(bq) ? "" : " Without a companion, workers report nothing either.";
+  return "This broker shows messages only by receiving them, so its queues were not searched." +
+    `${noReports} To see whether a message failed again, browse the dead letters.`;
+}
+
 /** Renders what has happened to each message of a trial. */
 function fateList(site: Site, { id, queue }: TrackedPlan, fates: readonly Fate[]): Html {
   const totals = Object.entries(FATE_LABELS).flatMap(([state, text]) => {
@@ -378,15 +445,20 @@ function fateList(site: Site, { id, queue }: TrackedPlan, fates: readonly Fate[]
       html`<a href="${href}"><code>${displayText(message.id)}</code></a>`;
     return [FATE_LABELS[state], html`${traceLink} ${error && storedFailure(error)}`] as const;
   });
-  const unknownText = "The search was incomplete or a message has no id, so some statuses are " +
-    "unknown. Click an id to search for that message.";
-  const unknownNote = fates.some(({ state }) => state === "unknown") &&
-    html`<p class="foot">${unknownText}</p>`;
+  const unknownCount = fates.filter(({ state }) => state === "unknown").length;
+  const unknownNote = unknownCount > 0 && html`<p class="foot">${whyUnknown(site)}</p>`;
+  const isBlind = site.receiveWarning !== undefined && unknownCount === fates.length;
+  const title = isBlind
+    ? "The outcomes cannot be seen here"
+    : `Current status: ${totals.join(", ")}`;
+  // Without a companion, another check would see no more.
+  const checkLink = (!isBlind || hasCompanion(site.bq)) &&
+    html`<a class="button" href="${site.link("job", { id })}">Check again</a>`;
   return html`
     <section class="card">
       <div class="toolbar">
-        <h2>Current status: ${totals.join(", ")}</h2>
-        <a class="button" href="${site.link("job", { id })}">Check again</a>
+        <h2>${title}</h2>
+        ${checkLink}
       </div>
       ${factList(rows)}
       ${unknownNote}

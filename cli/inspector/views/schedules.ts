@@ -8,6 +8,7 @@
 import type { Schedule } from "@bq/core/companion";
 import type { Location } from "@bq/core/operations";
 import { html } from "hono/html";
+import { ruleText } from "../../text/schedule_rule.ts";
 import { SCHEDULE_REMOVAL } from "../../text/words.ts";
 import type { Site } from "../site.ts";
 import { countWithNoun, displayText, due, formatDate, type Html } from "./format.ts";
@@ -38,7 +39,7 @@ export function scheduleList(site: Site, schedules: readonly Schedule[]): Html |
           )}</a>
           <p class="quiet line"><code>${displayText(urn)}</code> to ${displayText(queue)}</p>
         </th>
-        <td data-label="Rule">${rule ? html`<code>${displayText(rule)}</code>` : "-"}</td>
+        <td data-label="Rule">${rule ? html`<code>${displayText(ruleText(rule))}</code>` : "-"}</td>
         <td data-label="Last">${lastAtMs === undefined ? "-" : times(lastAtMs, rule)}</td>
         <td data-label="Next">${nextAtMs === null ? "never" : due(nextAtMs, site.now())}</td>
         <td data-label="At">${times(nextAtMs, rule)}</td>

@@ -43,8 +43,8 @@ export interface Plan {
   /** The broker that the plan acts on. */
   readonly location: Location;
   /**
-   * The number of consumers of each target that is not a dead-letter queue; null if neither the
-   * broker nor a companion reports it.
+   * The number of consumers of each target that is not a dead-letter queue; null if the broker does
+   * not count them, and no worker reports to a companion.
    */
   readonly consumers: Readonly<Record<string, number | null>>;
   /** The status of the first 20 targets in `consumers`, except any that were not read in time. */

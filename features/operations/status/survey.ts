@@ -25,7 +25,7 @@ export interface QueueCheck {
   readonly absenceText: string | undefined;
   /** True if the broker confirms that the queue does not exist, rather than just not listing it. */
   readonly isMissing?: true;
-  /** The number of consumers. Null if neither the broker nor a companion store reports it. */
+  /** The number of consumers. Null if the broker does not count them, and no worker reports. */
   readonly consumers: number | null;
 }
 
@@ -97,6 +97,7 @@ export class Survey {
     return size && size.ready + size.delayed + size.inFlight > 0 || undefined;
   }
 
+  /** Returns null instead of 0, because workers that do not use the companion are not listed. */
   async #countWorkers(queue: string): Promise<number | null> {
     if (!hasCompanion(this.#bq)) return null;
     return await this.#tryQuery(async () => {
@@ -104,7 +105,7 @@ export class Survey {
       const wantedFullName = admin.fullNameOf(queue);
       this.#workers ??= admin.workers().then(workersIn);
       const workers = await this.#workers;
-      return workers.filter(({ fullName }) => fullName === wantedFullName).length;
+      return workers.filter(({ fullName }) => fullName === wantedFullName).length || null;
     }) ?? null;
   }
 

@@ -22,7 +22,7 @@ import { canAsk, confirm } from "../steps/consent.ts";
 import { EXIT, UsageError } from "../terminal/exit.ts";
 import type { Session } from "../setup/session.ts";
 import { locationJson, locationLine } from "../steps/broker_location.ts";
-import { counted } from "../text/words.ts";
+import { counted, countedWorkers } from "../text/words.ts";
 import { dryRunOption, type WriterOptions, yesOption } from "../steps/writer.ts";
 import { describePause } from "./workers.ts";
 
@@ -101,7 +101,7 @@ async function changePause(
   const what = queue === null ? "all queues" : `'${queue}'`;
   // In a dry run the plan is the result, so it goes to stdout, unless `--json` reserves stdout.
   const print = dryRun && !out.json ? out.line.bind(out) : out.note.bind(out);
-  print({ text: `Plan: ${action} ${what} in ${counted(workers.length, "worker")}`, style: "bold" });
+  print({ text: `Plan: ${action} ${what} in ${countedWorkers(workers)}`, style: "bold" });
   print(...locationLine(session, plan.location));
   const { companionAddress: companionPlace } = session;
   if (companionPlace !== undefined) print(`  through the companion ${out.redact(companionPlace)}`);

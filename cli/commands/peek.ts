@@ -10,7 +10,7 @@
 
 import type { BabelQueue } from "@bq/core";
 import { companionAdmin } from "@bq/core/companion";
-import { hasCompanion, search, searchTimers } from "@bq/core/operations";
+import { hasCompanion, search, searchTimers, stats } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { createRevealer } from "../setup/application.ts";
 import { examples } from "../terminal/arguments.ts";
@@ -27,6 +27,7 @@ import {
 import type { Session } from "../setup/session.ts";
 import { withCompanionHint } from "../text/companion_hint.ts";
 import { explainEmpty } from "../steps/broker_location.ts";
+import { unlistedText } from "../text/counts.ts";
 import { counted, due } from "../text/words.ts";
 import { warnOfUnreadableTimers } from "../steps/unreadable_timers.ts";
 
@@ -79,12 +80,20 @@ export function addPeek(program: CommandUnknownOpts, session: Session): void {
       if (total === 0) {
         const emptyNote = `No ${noun} in '${queue}'${options.where ? " match the filter" : ""}.`;
         out.note(options.timers ? withCompanionHint(session, emptyNote) : emptyNote);
+        if (noun === "messages" && !options.where) await noteUnlisted(session, bq, queue);
         if (!options.timers) await explainEmpty(session, bq, [queue]);
       }
       if (total === DEFAULT_PEEK_MAX && !options.max) {
         out.note(`Showing the first ${counted(total)}. Use --max to see more.`);
       }
     });
+}
+
+/** Mentions the messages that browsing cannot show, so that the queue does not pass for empty. */
+async function noteUnlisted({ out, io }: Session, bq: BabelQueue, queue: string): Promise<void> {
+  const [row] = await stats(bq, { queues: [queue], signal: io.signal });
+  const text = unlistedText(row!);
+  if (text) out.note({ text, style: "yellow" });
 }
 
 /** Mentions the queue's timers when the broker's messages have already filled the list. */

@@ -14,6 +14,7 @@ import { examples, positive } from "../terminal/arguments.ts";
 import { EXIT, exitCodeOf, UsageError } from "../terminal/exit.ts";
 import type { Session } from "../setup/session.ts";
 import { explainEmpty } from "../steps/broker_location.ts";
+import { isCountComplete } from "../text/counts.ts";
 import { type Snapshot, watchStats } from "./stats_watch.ts";
 import { columnsFor, printDetails, printWarnings, type Row } from "./stats_output.ts";
 
@@ -73,6 +74,13 @@ interface StatsSnapshot extends Snapshot<Row> {
   readonly errors: readonly Error[];
 }
 
+/** Names the counts that are null in JSON: those that the broker lacks, and any unproven zero. */
+function unknownCounts(row: Row): string[] {
+  return (["ready", "delayed", "inFlight"] as const).filter((key) =>
+    row.unknown?.includes(key) || (row[key] === 0 && !isCountComplete(row, key))
+  );
+}
+
 /** Counts the queues once. `cheap` trades exactness for less load on the broker, for `--watch`. */
 async function countQueues(
   session: Session,
@@ -84,8 +92,7 @@ async function countQueues(
   const results = await statuses(bq, { ...await session.queues(namedQueues), cheap, signal });
   const rows = results.map((result) => ({
     ...result,
-    // In JSON, a count that the broker cannot provide is null.
-    ...(out.json && Object.fromEntries(result.unknown?.map((key) => [key, null]) ?? [])),
+    ...(out.json && Object.fromEntries(unknownCounts(result).map((key) => [key, null]))),
     error: result.error && out.redact(result.error.message),
     timersError: result.timersError && out.redact(result.timersError.message),
   }));

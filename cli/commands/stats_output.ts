@@ -12,6 +12,7 @@ import type { UrnWork } from "@bq/core/companion";
 import type { QueueWithStatus } from "@bq/core/operations";
 import type { Column, Output, Part } from "../terminal/output.ts";
 import type { Session } from "../setup/session.ts";
+import { isAgeUnknown, isCountComplete } from "../text/counts.ts";
 import { oneLineError } from "../text/one_line.ts";
 import { due, duration, moment, number, runTime } from "../text/words.ts";
 import { formatStatus } from "./workers.ts";
@@ -23,14 +24,9 @@ export type Row = Omit<QueueWithStatus, "error" | "timersError">;
 const UNKNOWN = { text: "unknown", style: "yellow" } as const;
 const MISSING = { text: "no queue", style: "yellow" } as const;
 
-/**
- * Shows an incomplete count as a lower bound, or as "unknown" instead of a misleading 0. A count is
- * incomplete if the broker cannot provide it. `ready` and `delayed` are also incomplete while the
- * companion is down (`timers` is null), because they include messages that are stored there.
- */
+/** Shows an incomplete count as a lower bound, or as "unknown" instead of a misleading 0. */
 function countCell(row: Row, key: "ready" | "delayed" | "inFlight"): Part {
-  const isKnown = !row.unknown?.includes(key) && !(key !== "inFlight" && row.timers === null);
-  if (isKnown) return number(row[key]);
+  if (isCountComplete(row, key)) return number(row[key]);
   return row[key] === 0 ? UNKNOWN : `≥ ${number(row[key])}`;
 }
 
@@ -41,8 +37,7 @@ const BASE_COLUMNS: readonly Column<Row>[] = [
   { title: "IN FLIGHT", cell: (row) => countCell(row, "inFlight"), right: true },
   {
     title: "OLDEST",
-    cell: ({ oldestAgeMs, ready }) =>
-      oldestAgeMs === null && ready > 0 ? UNKNOWN : duration(oldestAgeMs),
+    cell: (row) => isAgeUnknown(row) ? UNKNOWN : duration(row.oldestAgeMs),
     right: true,
   },
   {
@@ -138,7 +133,10 @@ export function printWarnings(
   const { out } = session;
   const companionError = bq.health().companion?.error ?? results[0]?.timersError;
   if (companionError) warnOfUnreadableTimers(session, companionError);
-  if (results.length === 0) out.note("No queues were found on the broker.");
+  if (results.length === 0) {
+    const caveat = companionError ? " Queues that have only timers are unknown." : "";
+    out.note(`No queues were found on the broker.${caveat}`);
+  }
   for (const { queue } of results.filter(({ missing }) => missing)) {
     out.problem("warning", `The queue '${queue}' does not exist. Check its name and the URL.`);
   }

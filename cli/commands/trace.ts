@@ -24,7 +24,7 @@ import { jobProgress } from "../text/job_words.ts";
 import { COLUMNS, printList } from "../terminal/messages.ts";
 import type { Column } from "../terminal/output.ts";
 import { withProgress } from "../steps/progress.ts";
-import { gapLines, NOT_FOUND, searchedLines } from "../text/search_words.ts";
+import { gapLines, noMatchWords, searchedLines, spellingsOf } from "../text/search_words.ts";
 import { receiveOption, revealOption } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
 import { explainEmpty } from "../steps/broker_location.ts";
@@ -69,7 +69,13 @@ export function addTrace(program: CommandUnknownOpts, session: Session): void {
       const result = await withProgress(session, (showProgress) => {
         const onProgress = (examined: number): void => showProgress(examined);
         const onWholeQueue = wholeQueueNotice(session);
-        return findMessages(bq, id, { queues, receive, signal, onProgress, onWholeQueue });
+        return findMessages(bq, spellingsOf(id), {
+          queues,
+          receive,
+          signal,
+          onProgress,
+          onWholeQueue,
+        });
       });
       await printList(out, COLUMNS.trace, result.messages, reveal);
       // The added `id` and `state` have no column. They are for `--json`, which prints whole rows.
@@ -81,7 +87,7 @@ export function addTrace(program: CommandUnknownOpts, session: Session): void {
       out.table(JOB_COLUMNS, jobs);
       const isEmpty = result.messages.length + result.running.length + jobs.length === 0;
       if (isEmpty) {
-        out.note(NOT_FOUND);
+        out.note(noMatchWords(id, result).text);
         for (const line of searchedLines(result)) out.note(`Searched ${line}`);
       }
       reportGaps(session, result);

@@ -24,7 +24,7 @@ import type { Column, Output, Part } from "../terminal/output.ts";
 import { isProblem } from "../text/problems.ts";
 import type { Session } from "../setup/session.ts";
 import { withCompanionHint } from "../text/companion_hint.ts";
-import { age, number, permitsText, statusReason, workerState } from "../text/words.ts";
+import { age, limitText, number, permitsText, statusReason, workerState } from "../text/words.ts";
 import { chartLines } from "../terminal/work_chart.ts";
 
 const WORKER_COLUMNS: readonly Column<FoundWorker & { readonly isSilent?: boolean }>[] = [
@@ -74,7 +74,9 @@ export function addWorkers(program: CommandUnknownOpts, session: Session): void 
       const knownQueues = (await workers(bq, { queues: requested, lastMinutes: 0, signal })).queues
         .map(({ queue }) => queue);
       const statusRows = await tryReadStatuses(session, bq, namedQueues, knownQueues);
-      const activeRows = statusRows.filter(({ ready, inFlight }) => ready + inFlight > 0);
+      const activeRows = statusRows.filter(({ ready, inFlight, error }) =>
+        error || ready + inFlight > 0
+      );
       const queues = requested ?? [...knownQueues, ...activeRows.map(({ queue }) => queue)].sort();
       const report = await workers(bq, { queues, signal });
       if (report.pauseOfAll) out.note(`All queues are ${describePause(report.pauseOfAll)}.`);
@@ -142,6 +144,10 @@ function printQueue(
   const rows = [...workers, ...silent.map((row) => ({ ...row, isSilent: true }))];
   const hasPermits = rows.some(({ shared }) => shared);
   out.table(hasPermits ? [...WORKER_COLUMNS, PERMITS_COLUMN] : WORKER_COLUMNS, rows);
+  for (const worker of status?.label === "limited" ? [] : workers) {
+    const limit = limitText(worker);
+    if (limit) out.line(`${worker.name} is ${limit}.`);
+  }
   const running = workers.flatMap(({ name, running }) => running.map((run) => ({ ...run, name })))
     .sort((a, b) => a.sinceMs - b.sinceMs).slice(0, maxRunningRows);
   out.table(RUNNING_COLUMNS, running);

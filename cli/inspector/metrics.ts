@@ -6,8 +6,8 @@
  */
 
 import type { QueueWithStatus } from "@bq/core/operations";
+import { isAgeUnknown, isCountComplete } from "../text/counts.ts";
 import { isProblem } from "../text/problems.ts";
-import { isCountComplete } from "./views/overview.ts";
 
 /** A snapshot of the queues and of the _companion_, the database alongside the broker. */
 export interface Reading {
@@ -69,9 +69,9 @@ function depthSamples(row: QueueWithStatus): Sample[] {
 
 /** Reports an age of 0 for a queue that is known to be empty, and nothing if the age is unknown. */
 function ageSamples(row: QueueWithStatus): Sample[] {
-  const { queue, ready, oldestAgeMs, missing } = row;
+  const { queue, oldestAgeMs, missing } = row;
   if (oldestAgeMs !== null) return [[{ queue }, oldestAgeMs / 1_000]];
-  return ready === 0 && !missing && isCountComplete(row, "ready") ? [[{ queue }, 0]] : [];
+  return missing || isAgeUnknown(row) ? [] : [[{ queue }, 0]];
 }
 
 function gauge(suffix: string, help: string, samples: readonly Sample[]): string {

@@ -1,5 +1,5 @@
 /**
- * Tells the user what became of a change, such as a pause, that an outage has interrupted.
+ * Tells which service an outage concerns, and what became of a change that it has interrupted.
  *
  * @module
  */
@@ -7,6 +7,16 @@
 import { messageOf } from "@bq/core/transport";
 import { HTTPException } from "hono/http-exception";
 import { isOutage } from "./site.ts";
+
+/** Returns true if the error, or one of its causes, is a failed call to the companion's store. */
+export function isCompanionOutage(error: unknown): boolean {
+  const seen = new Set<Error>();
+  for (; error instanceof Error && !seen.has(error); error = error.cause) seen.add(error);
+  // The code `connection` is the same as the broker's, so only the text tells them apart.
+  return [...seen].some((link) =>
+    isOutage(link) && / in the companion \(|the companion's store/.test(link.message)
+  );
+}
 
 /** An outage during a change. The error page shows `outcome` as its title. */
 export class InterruptedChange extends HTTPException {

@@ -77,14 +77,16 @@ export function addReadRoutes(app: Hono, site: Site): void {
     // diagnosis of why all queues are empty.
     const shouldExplain = isEmpty && c.req.query("live") === undefined;
     const emptyReasons = shouldExplain ? await whyEmpty(site.bq, site.options.queues ?? []) : [];
-    // A timer count of null means that the companion has not answered. It also stores the
-    // schedules, so do not wait for it a second time.
-    const isCompanionDown = overview.rows.some(({ timers }) => timers === null);
-    const schedules = isCompanionDown ? [] : await site.schedules().catch(() => []);
+    // The companion also stores the schedules, so do not wait for it a second time if it is down.
+    let { companionError } = overview;
+    const schedules = companionError ? [] : await site.schedules().catch((error) => {
+      companionError = error;
+      return [];
+    });
     return c.html(
       overviewPage(
         site,
-        { ...overview, page: c.req.query("page") },
+        { ...overview, companionError, page: c.req.query("page") },
         emptyReasons,
         scheduleList(site, schedules),
       ),
@@ -94,9 +96,9 @@ export function addReadRoutes(app: Hono, site: Site): void {
   // The counts above a queue's list, which an open page polls.
   app.get("/numbers", async (c) => {
     const place = placeOf(c, site);
-    const [row] = await site.stats([place.queue]);
-    const minutes = await site.lastHour(row!);
-    return c.html(queuePage(site, { place, tab: "list", where: "", row: row!, minutes }, raw("")));
+    const row = await site.queueStats(place.queue);
+    const minutes = await site.lastHour(row);
+    return c.html(queuePage(site, { place, tab: "list", where: "", row, minutes }, raw("")));
   });
 
   // The two tabs of a queue: its dead letters grouped by the cause of their failure, and the list
@@ -112,15 +114,15 @@ export function addReadRoutes(app: Hono, site: Site): void {
     const { submitted, ...query } = c.req.query();
     if (submitted) return c.redirect(atResults(site.link(c.req.param("tab"), query)), 303);
     const where = c.req.query("where")?.trim() ?? "";
-    const [row] = await site.stats([place.queue]);
+    const row = await site.queueStats(place.queue);
     const newest = tab === "list" && !place.timers && c.req.query("newest") === "true";
     const view = {
       place,
       tab,
       where,
       newest,
-      row: row!,
-      minutes: await site.lastHour(row!),
+      row,
+      minutes: await site.lastHour(row),
     } as const;
     try {
       parseFilter(where);
@@ -303,7 +305,7 @@ async function browseWithConsent(
 async function renderList(
   site: Site,
   bq: BabelQueue,
-  { place, where, newest = false }: QueueView,
+  { place, where, row, newest = false }: QueueView,
   after: string | undefined,
   browseOptions: Look,
 ): Promise<Html> {
@@ -336,7 +338,7 @@ async function renderList(
     site,
     place,
     rows.length,
-    messageList(site, { place, where, rows, newest, ...paging }),
+    messageList(site, { place, where, row, rows, newest, ...paging }),
   );
 }
 
@@ -365,6 +367,10 @@ async function findMessage(
     site.remember(message);
     return message;
   }
+  // A fair queue's backlog is in the companion, and a search skips it during an outage.
+  const companionError = !place.dead && !place.timers &&
+    (await site.stats([place.queue]))[0]!.timersError;
+  if (companionError) throw companionError;
   const message = place.timers
     ? `Cannot find this timer for '${queue}': it was released or cancelled.`
     : `Cannot find this message in '${queue}': it was handled, redriven or dropped.`;
@@ -391,7 +397,7 @@ async function renderInlineTrace(
     searchQueuesForId(site, message.traceId, place.queue, { signal });
   // An error can be ignored here, because the linked page repeats the search and reports it.
   const result = await tryWithin(site, TRACE_TIMEOUT_MS, searchTrace);
-  return result ? traceList(site, result, message) : null;
+  return result ? traceList(site, message.traceId, result, message) : null;
 }
 
 /** Returns download headers. The file name has the inspector's label, `subject` and the time. */

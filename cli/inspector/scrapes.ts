@@ -75,12 +75,7 @@ export class Scrapes {
 
   async #readStats(): Promise<Reading> {
     const { bq } = this.#site;
-    const { rows } = await this.#site.allStats();
-    // A companion (the database alongside the broker) that is down shows as `timersError` on the
-    // queues' rows. If there are no rows, use the client's health instead.
-    const companionFailure = rows.length > 0
-      ? rows.some(({ timersError }) => timersError)
-      : bq.health().companion?.error;
-    return { rows, isCompanionUp: hasCompanion(bq) ? !companionFailure : undefined };
+    const { rows, companionError } = await this.#site.allStats();
+    return { rows, isCompanionUp: hasCompanion(bq) ? !companionError : undefined };
   }
 }

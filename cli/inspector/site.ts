@@ -23,6 +23,7 @@ import {
 import { messageOf } from "@bq/core/transport";
 import { HTTPException } from "hono/http-exception";
 import type { Application } from "../setup/application.ts";
+import { isCountComplete } from "../text/counts.ts";
 import { limitClient } from "./limited_client.ts";
 import { Plans } from "./plans.ts";
 import type { InspectorOptions } from "./options.ts";
@@ -33,6 +34,9 @@ const CONNECT_TIMEOUT_MS = 3_000;
 
 /** How long a page waits for the broker to count the queues. */
 const STATS_TIMEOUT_MS = 15_000;
+
+/** A queue with more timers is not counted exactly, because a SQL companion reads every row. */
+const MAX_RECOUNTED_TIMERS = 1_000;
 
 /** The maximum time span of a queue's depth chart. */
 const CHART_SPAN_MS = 120_000;
@@ -52,6 +56,15 @@ export interface Depth {
 
 /** The query parameters of a link. Empty, false and undefined values are omitted. */
 export type Query = Readonly<Record<string, string | boolean | undefined>>;
+
+/** The counts of all queues that an inspector can find. */
+export interface AllStats {
+  readonly rows: readonly QueueWithStatus[];
+  /** False if the broker cannot list its queues, so `rows` may be incomplete. */
+  readonly listed: boolean;
+  /** Set if the companion is down. The queues that have only timers are then missing. */
+  readonly companionError: Error | undefined;
+}
 
 /** The shared state of one inspector. */
 export class Site {
@@ -116,6 +129,11 @@ export class Site {
   /** Like `receiveWarning`, but undefined for timers, since reading them has no side effects. */
   receiveWarningFor({ timers }: MessageLocation): string | undefined {
     return timers ? undefined : this.receiveWarning;
+  }
+
+  /** True if a queue's page counts the broker's delay queues, which takes a request for each. */
+  get countsDelayQueues(): boolean {
+    return this.bq.transport.name === "rabbitmq";
   }
 
   now(): number {
@@ -199,16 +217,25 @@ export class Site {
    * cannot list them, counts the client's queue and the queues seen in the companion, and returns
    * `listed: false`.
    */
-  async allStats(): Promise<{ rows: readonly QueueWithStatus[]; listed: boolean }> {
-    try {
-      return { rows: await this.stats(this.options.queues), listed: true };
-    } catch (error) {
+  async allStats(): Promise<AllStats> {
+    let listed = true;
+    const rows = await this.stats(this.options.queues).catch(async (error) => {
       if (!(error instanceof BabelQueueError && error.code === "unsupported")) throw error;
-      return {
-        rows: await this.stats(this.options.queues ?? await this.#discoverQueues()),
-        listed: false,
-      };
-    }
+      listed = false;
+      return await this.stats(this.options.queues ?? await this.#discoverQueues());
+    });
+    const companionError = rows.length > 0
+      ? rows.find(({ timersError }) => timersError)?.timersError
+      : this.bq.health().companion?.error ?? undefined;
+    return { rows, listed, companionError };
+  }
+
+  /** Counts one queue for its own page. Unlike `stats`, it includes RabbitMQ's delay queues. */
+  async queueStats(queue: string): Promise<QueueWithStatus> {
+    const row = (await this.stats([queue]))[0]!;
+    const shouldRecount = this.countsDelayQueues && row.limitation !== undefined &&
+      row.timers !== null && (row.timers ?? 0) <= MAX_RECOUNTED_TIMERS;
+    return shouldRecount ? (await this.stats([queue], false))[0]! : row;
   }
 
   /** Returns the client's queue, and every queue seen so far with a worker, a timer or a pause. */
@@ -255,7 +282,10 @@ export class Site {
   }
 
   /** Counts the queues, and adds the counts to the depth charts. Never receives messages. */
-  async stats(queues: readonly string[] | undefined): Promise<readonly QueueWithStatus[]> {
+  async stats(
+    queues: readonly string[] | undefined,
+    cheap: boolean = true,
+  ): Promise<readonly QueueWithStatus[]> {
     await this.connect();
     const controller = new AbortController();
     const { signal } = controller;
@@ -263,7 +293,7 @@ export class Site {
       const why = `the broker did not respond within ${STATS_TIMEOUT_MS / 1000} s`;
       throw new BabelQueueError("connection", `Cannot count the queues: ${why}`);
     });
-    const pendingRows = statuses(this.bq, { queues, cheap: true, signal });
+    const pendingRows = statuses(this.bq, { queues, cheap, signal });
     const rows = await Promise.race([pendingRows, timeout]).finally(() => controller.abort());
     // If every queue reports an outage, the broker is down, so fail instead of listing each error.
     const outages = rows.map(({ error }) => error).filter(isOutage);
@@ -276,8 +306,9 @@ export class Site {
   }
 
   /** Adds a point to the queue's depth chart, at most once per second. */
-  #recordDepth({ queue, ready, error }: QueueStats): void {
-    if (error !== undefined) return;
+  #recordDepth(row: QueueStats): void {
+    if (!isCountComplete(row, "ready")) return;
+    const { queue, ready } = row;
     const atMs = this.now();
     const depths = this.depthsOf(queue).filter((point) => atMs - point.atMs < CHART_SPAN_MS);
     if (atMs - (depths.at(-1)?.atMs ?? 0) < 1_000) return;

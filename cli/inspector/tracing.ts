@@ -24,6 +24,7 @@ import {
 import type { Hono } from "hono";
 import { html } from "hono/html";
 import { HTTPException } from "hono/http-exception";
+import { spellingsOf } from "../text/search_words.ts";
 import { ExpiringCache } from "./cache.ts";
 import type { Site } from "./site.ts";
 import type { Html } from "./views/format.ts";
@@ -91,7 +92,7 @@ export function addTraceRoutes(app: Hono, site: Site): void {
             site.receiveWarning!,
             "Search the dead letters",
           );
-        return html`${traceList(site, result)}${hasSkippedQueues && widerSearchPrompt}`;
+        return html`${traceList(site, id, result)}${hasSkippedQueues && widerSearchPrompt}`;
       });
       // Avoid an unhandled rejection. The request that awaits the result reports the failure.
       content.catch(() => {});
@@ -149,12 +150,15 @@ export async function searchQueuesForId(
 ): Promise<FindResult> {
   await site.connect();
   try {
-    return await findMessages(site.bq, id, { ...options, queues: site.options.queues });
+    return await findMessages(site.bq, spellingsOf(id), {
+      ...options,
+      queues: site.options.queues,
+    });
   } catch (error) {
     const isUnsupported = error instanceof BabelQueueError && error.code === "unsupported";
     if (!isUnsupported || site.options.queues) throw error;
     const queues = [fallbackQueue || [], site.bq.internals.queue].flat();
-    return await findMessages(site.bq, id, { ...options, queues });
+    return await findMessages(site.bq, spellingsOf(id), { ...options, queues });
   }
 }
 

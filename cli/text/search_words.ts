@@ -20,10 +20,36 @@ const PLACE_NOUNS: Readonly<Record<PlaceKind, string>> = {
   deadLetters: "dead-letter queue",
 };
 
-/** Shown when a search finds nothing, with the likely cause. */
-export const NOT_FOUND: string =
-  "No message with this id or trace id was found in the places searched. Handled messages are " +
-  "not stored.";
+const UUID = /^[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
+
+/** The start of a UUID, or an id that a list has shortened with an ellipsis. */
+const PARTIAL_ID = /^[0-9a-f]{8}(?:-[0-9a-f-]{0,26})?$|…|\.{3}/i;
+
+/** The heading of a page that an outage of the companion has left without a result. */
+export const COMPANION_DOWN: string = "The companion store cannot be reached";
+
+/** Returns the ids to search for. Some tools print a UUID in upper case. */
+export function spellingsOf(id: string): string[] {
+  return UUID.test(id) ? [...new Set([id, id.toLowerCase(), id.toUpperCase()])] : [id];
+}
+
+/** Explains a search without matches. Only a complete search suggests a handled message. */
+export function noMatchWords(id: string, { gaps }: FindResult): { title: string; text: string } {
+  const notFound = "No message with this id or trace id was found in the places searched.";
+  if (gaps.some(({ reason }) => reason === "companionDown")) {
+    const text = "The search is incomplete: the message may be a timer, a job or in a running " +
+      "handler. Search again when the companion is back.";
+    return { title: COMPANION_DOWN, text };
+  }
+  if (PARTIAL_ID.test(id)) {
+    const text = "This looks like part of an id, and a search matches only whole ids. Open the " +
+      "message to copy its whole id.";
+    return { title: "Enter the whole id", text };
+  }
+  return gaps.some(({ reason }) => reason !== "noCompanion")
+    ? { title: "The search is incomplete", text: `${notFound} It may be in one of the others.` }
+    : { title: "Nothing found", text: `${notFound} Handled messages are not stored.` };
+}
 
 /** Returns a line for each kind of place that was searched, with the number of messages read. */
 export function searchedLines({ searched }: FindResult): string[] {

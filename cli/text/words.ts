@@ -65,6 +65,19 @@ export function workerState({ state, paused, stalled }: FoundWorker): string {
   return text.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
 }
 
+/** Says what a `limited` worker is waiting for. Undefined for a worker in any other state. */
+export function limitText(worker: FoundWorker): string | undefined {
+  if (workerState(worker) !== "limited") return undefined;
+  return worker.stalled?.reason === "priority"
+    ? "waiting for queues with a higher priority"
+    : "waiting for a permit of a shared cap";
+}
+
+/** Counts worker processes. The list has an entry for each queue that a process consumes. */
+export function countedWorkers(workers: readonly FoundWorker[]): string {
+  return counted(new Set(workers.map(({ id }) => id)).size, "worker");
+}
+
 /** Formats a worker's use of `concurrency.shared`, such as `2 running, 5 waiting`. */
 export function permitsText({ shared }: FoundWorker): string {
   return shared ? `${number(shared.running)} running, ${number(shared.waiting)} waiting` : "-";

@@ -30,7 +30,7 @@ export function statusList({ status, further }: QueueWithStatus): Html {
 /** Renders the chart and the URN table. `minutes` is undefined while the companion is down. */
 export function activity(
   site: Site,
-  { queue, urns = [] }: QueueWithStatus,
+  { queue, urns = [], timersError }: QueueWithStatus,
   minutes: readonly MinuteCount[] | undefined,
 ): Html {
   const chart = minutes
@@ -49,8 +49,10 @@ export function activity(
       <tbody>${urns.map((urnStats) => urnRow(site, queue, urnStats))}</tbody>
     </table>
   `;
-  const emptyNotice =
-    html`<p class="none quiet">No running worker has reported a handled or failed message.</p>`;
+  const emptyText = timersError
+    ? "The workers' reports are unknown while the companion store is down."
+    : "No running worker has reported a handled or failed message.";
+  const emptyNotice = html`<p class="none quiet">${emptyText}</p>`;
   return html`
     <div class="card activity">
       <div id="hour" data-live>${chart}</div>

@@ -10,7 +10,8 @@ import type { FilterError } from "@bq/core/operations";
 import { html } from "hono/html";
 import { HTTPException } from "hono/http-exception";
 import type { ContentfulStatusCode } from "hono/utils/http-status";
-import { InterruptedChange } from "../outage.ts";
+import { COMPANION_DOWN } from "../../text/search_words.ts";
+import { InterruptedChange, isCompanionOutage } from "../outage.ts";
 import { isOutage, type Site } from "../site.ts";
 import { displayText, errorText, type Html } from "./format.ts";
 import { emptyState, layout } from "./layout.ts";
@@ -34,11 +35,10 @@ export function statusOf(error: Error): ContentfulStatusCode {
 export function errorPage(site: Site, error: Error, method: string): Html {
   const status = statusOf(error);
   // The companion is a database alongside the broker. Its outage must not be blamed on the broker.
-  const isCompanionError = error === site.bq.health().companion?.error;
   const title = error instanceof InterruptedChange
     ? error.outcome
-    : isCompanionError
-    ? "The companion store cannot be reached"
+    : isCompanionOutage(error)
+    ? COMPANION_DOWN
     : TITLES_BY_STATUS[status] ?? "The request failed";
   const shouldRetry = status === 503 && method !== "POST";
   const button = shouldRetry

@@ -7,9 +7,11 @@
 
 import type { QueueStats, QueueStatus, QueueWithStatus } from "@bq/core/operations";
 import { html } from "hono/html";
+import { type CountKey, isAgeUnknown, isCountComplete } from "../../text/counts.ts";
 import { isProblem } from "../../text/problems.ts";
+import { COMPANION_DOWN } from "../../text/search_words.ts";
 import { statusReason } from "../../text/words.ts";
-import type { Depth, Site } from "../site.ts";
+import type { AllStats, Depth, Site } from "../site.ts";
 import {
   countWithNoun,
   displayText,
@@ -25,27 +27,20 @@ import { paged } from "./pager.ts";
 /** How often an open page polls for new counts. */
 export const POLL_INTERVAL_MS: number = 2_000;
 
-type CountKey = "ready" | "inFlight" | "delayed" | "deadLetters";
-
 /** Returns one of a queue's counts, or null instead of a misleading 0 if counting failed. */
 function countOrNull(row: QueueStats, key: CountKey): number | null {
   // Dead letters need no such check, because their count is already null if it is unknown.
   return row.error !== undefined && key !== "deadLetters" ? null : row[key];
 }
 
-/**
- * Returns true if a count is complete. `row.unknown` lists the counts that the broker cannot
- * report. The ready and delayed counts include messages in the companion (a database alongside the
- * broker), so both are incomplete while it is down, which `row.timers === null` indicates.
- */
-export function isCountComplete(row: QueueStats, key: CountKey): boolean {
-  if (key === "deadLetters") return row.deadLetters !== null;
-  return !row.unknown?.includes(key) && !(key !== "inFlight" && row.timers === null);
-}
-
 /** Formats a total. If any queue's count is incomplete, the total is only a lower bound. */
-function formatTotal(rows: readonly QueueStats[], key: CountKey, sum: number | null): string {
-  if (rows.every((row) => isCountComplete(row, key))) return formatCount(sum);
+function formatTotal(
+  rows: readonly QueueStats[],
+  key: CountKey,
+  sum: number | null,
+  isPartial = false,
+): string {
+  if (!isPartial && rows.every((row) => isCountComplete(row, key))) return formatCount(sum);
   return sum ? `≥ ${formatCount(sum)}` : "unknown";
 }
 
@@ -79,15 +74,23 @@ export function depthChart(samples: readonly Depth[]): Html {
   `;
 }
 
-/** Renders the ready, in-flight, delayed and dead-letter totals of these queues as tiles. */
-export function tiles(rows: readonly QueueStats[], extraTile?: Html): Html {
+/**
+ * Renders the ready, in-flight, delayed and dead-letter totals of these queues as tiles.
+ *
+ * @param partial The totals to which queues that are missing from `rows` may add.
+ */
+export function tiles(
+  rows: readonly QueueStats[],
+  extraTile?: Html,
+  partial: readonly CountKey[] = [],
+): Html {
   const tile = (name: string, key: CountKey): Html => {
     const counts = rows.map((row) => countOrNull(row, key)).filter((value) => value !== null);
     const sum = counts.length === 0 && rows.length > 0 ? null : counts.reduce((a, b) => a + b, 0);
     return html`
       <div class="tile ${key} ${sum ? "some" : ""}">
         <dt>${name}</dt>
-        <dd>${formatTotal(rows, key, sum)}</dd>
+        <dd>${formatTotal(rows, key, sum, partial.includes(key))}</dd>
       </div>
     `;
   };
@@ -103,10 +106,7 @@ export function tiles(rows: readonly QueueStats[], extraTile?: Html): Html {
   `;
 }
 
-interface Overview {
-  readonly rows: readonly QueueWithStatus[];
-  /** False if the broker cannot list its queues, so `rows` may be incomplete. */
-  readonly listed: boolean;
+interface Overview extends AllStats {
   /** The page number from the query string. */
   readonly page: string | undefined;
 }
@@ -118,12 +118,20 @@ interface Overview {
  */
 export function overviewPage(
   site: Site,
-  { rows, listed, page }: Overview,
+  { rows, listed, companionError, page }: Overview,
   emptyReasons: readonly string[],
   schedules: Html | undefined,
 ): Html {
   const countWithDeadLetters = rows.filter(({ deadLetters }) => deadLetters).length;
-  const summary = countWithNoun(rows.length, "queue") +
+  const mayLackQueues = !listed || (companionError && site.options.queues === undefined);
+  const queueCount = countWithNoun(rows.length, "queue");
+  const lowerBound = rows.length > 0 ? `At least ${queueCount}` : "The number of queues is unknown";
+  const partialTotals: CountKey[] = !listed
+    ? ["ready", "inFlight", "delayed", "deadLetters"]
+    : companionError
+    ? ["ready", "delayed"]
+    : [];
+  const summary = (mayLackQueues ? lowerBound : queueCount) +
     (countWithDeadLetters ? `, ${countWithDeadLetters} with dead letters` : "");
   const rank = ({ status, further, error, deadLetters }: QueueWithStatus): number => {
     const isInTrouble = error || [status, ...further].some(isProblem);
@@ -150,7 +158,7 @@ export function overviewPage(
     </div>
     ${pager}
   `;
-  const noQueues = emptyState(
+  const noQueues = !companionError && emptyState(
     "inbox",
     "No queues yet",
     "A queue appears here once it receives its first message.",
@@ -169,7 +177,8 @@ export function overviewPage(
       ${liveToggle()}
     </div>
     ${warningList(site, emptyReasons)}
-    ${tiles(rows)}
+    <div id="companion" data-live>${companionError && companionNotice(companionError)}</div>
+    ${tiles(rows, undefined, partialTotals)}
     ${!listed && openByNameForm}
     <div id="queues" data-live>${rows.length === 0 ? noQueues : table}</div>
     <div id="schedules" data-live>${schedules}</div>
@@ -178,6 +187,15 @@ export function overviewPage(
     title: "Queues",
     live: { from: site.link("", { live: true, page }), everyMs: POLL_INTERVAL_MS },
   }, content);
+}
+
+function companionNotice(error: Error): Html {
+  return html`
+    <p class="notice bad">
+      <span><strong>${COMPANION_DOWN}.</strong> Timers, schedules, workers and pauses are unknown,
+        and a queue that has only those is not listed. ${errorText(error, 500)}</span>
+    </p>
+  `;
 }
 
 /** Renders the "Live" toggle, which pauses the page's updates. It does not affect any queue. */
@@ -233,7 +251,7 @@ function queueRow(site: Site, row: QueueWithStatus): Html {
       ${cell("Delayed", formatTotal([row], "delayed", countOrNull(row, "delayed")))}
       ${cell(
         "Oldest",
-        row.oldestAgeMs === null && row.ready > 0 ? "unknown" : duration(row.oldestAgeMs),
+        isAgeUnknown(row) ? "unknown" : duration(row.oldestAgeMs),
       )}
       <td class="number dead" data-label="Dead letters">${deadLetterLink}</td>
     </tr>

@@ -21,6 +21,8 @@ import {
 } from "@bq/core/operations";
 import { html } from "hono/html";
 import { withCompanionHint } from "../../text/companion_hint.ts";
+import { unlistedText } from "../../text/counts.ts";
+import { withExactNumbers } from "../../text/exact_numbers.ts";
 import { redact } from "../../text/secrets.ts";
 import { mayHideDeadLetters } from "../limited_client.ts";
 import type { MessageLocation, Site } from "../site.ts";
@@ -44,6 +46,9 @@ import { depthChart, liveToggle, POLL_INTERVAL_MS, tiles } from "./overview.ts";
 import { atResults, RESULTS_ID } from "./pager.ts";
 
 const MAX_CAUSES = 100;
+
+/** How often the page polls if counting is expensive. */
+const SLOW_POLL_INTERVAL_MS = 10_000;
 
 const STATE_LABELS = { ready: "ready", delayed: "delayed", inFlight: "in flight" } as const;
 
@@ -113,7 +118,8 @@ export function queuePage(
     ${filterForm(site, view, isFilterInvalid)}
     ${content}
   `;
-  const live = { from: site.link("numbers", { queue }), everyMs: POLL_INTERVAL_MS };
+  const everyMs = site.countsDelayQueues ? SLOW_POLL_INTERVAL_MS : POLL_INTERVAL_MS;
+  const live = { from: site.link("numbers", { queue }), everyMs };
   return layout(site, { title: site.nameOf(view.place), parents: [], live }, page);
 }
 
@@ -165,7 +171,11 @@ function filterForm(
   `;
 }
 
-function emptyList(site: Site, place: MessageLocation, where: string): Html {
+function emptyList(
+  site: Site,
+  { place, where, row }: Pick<QueueView, "place" | "where" | "row">,
+): Html {
+  const unlisted = place.dead || place.timers ? undefined : unlistedText(row);
   if (where !== "") {
     const href = atResults(site.link("messages", { ...place }));
     const clearFilter = html`<a class="button" href="${href}">Clear the filter</a>`;
@@ -173,7 +183,7 @@ function emptyList(site: Site, place: MessageLocation, where: string): Html {
       "search",
       "Nothing matches",
       "No message matches all of the filter's conditions. Filters cannot read the values of " +
-        "encrypted fields.",
+        `encrypted fields. ${unlisted ?? ""}`,
       clearFilter,
     );
   }
@@ -191,6 +201,7 @@ function emptyList(site: Site, place: MessageLocation, where: string): Html {
       "name in the option 'queues' too.";
     return emptyState("inbox", "No dead letters to show", text);
   }
+  if (unlisted) return emptyState("inbox", "No messages to show", unlisted);
   return place.dead
     ? emptyState("check", "No dead letters", `${name} is empty.`)
     : emptyState("inbox", "No messages", `No messages are waiting in ${name} right now.`);
@@ -229,10 +240,10 @@ function renderCause({ error, reason }: Pick<Group, "error" | "reason">): Html {
 /** Renders the dead letters grouped by cause, largest group first. */
 export function causeList(
   site: Site,
-  { place, where }: QueueView,
+  { place, where, row }: QueueView,
   { groups, matched, ungrouped }: GroupsResult,
 ): Html {
-  if (groups.length === 0) return emptyList(site, place, where);
+  if (groups.length === 0) return emptyList(site, { place, where, row });
   const items = groups.slice(0, MAX_CAUSES).map((group) => {
     const { filter } = group;
     const href = atResults(site.link("messages", { ...place, where: filter }));
@@ -312,8 +323,10 @@ export function messageRow(
   message: FoundMessage,
   isSelectable = false,
 ): Html {
-  const { data, deadLetter, ref } = message;
-  const preview = data === null ? formatSize(message.body.length) : formatData(data, 160, 0).text;
+  const { body, data, deadLetter, ref } = message;
+  const preview = data === null
+    ? formatSize(body.length)
+    : formatData(withExactNumbers(data, body), 160, 0).text;
   const attempts = formatCount(deadLetter?.attempts ?? message.attempts);
   const time = isTimer(message)
     ? message.parked ? "never" : due(message.dueAtMs, site.now())
@@ -387,6 +400,8 @@ function selectionActions(site: Site, { queue, timers }: MessageLocation): Html 
 export interface ListView {
   readonly place: MessageLocation;
   readonly where: string;
+  /** The queue's counts, which explain an empty list. */
+  readonly row: QueueWithStatus;
   readonly rows: readonly Html[];
   /** True if the rows are sorted newest first, and false if they are in queue order. */
   readonly newest: boolean;
@@ -401,9 +416,9 @@ export interface ListView {
 /** Renders a page of messages, with its toolbar and paging links. */
 export function messageList(
   site: Site,
-  { place, where, rows, newest, isFirstPage, hasMore, cursor }: ListView,
+  { place, where, row, rows, newest, isFirstPage, hasMore, cursor }: ListView,
 ): Html {
-  if (rows.length === 0 && isFirstPage) return emptyList(site, place, where);
+  if (rows.length === 0 && isFirstPage) return emptyList(site, { place, where, row });
   const pageLink = (name: string, after?: string, isNewestFirst = newest): Html => {
     const href = site.link("messages", { ...place, where, newest: isNewestFirst, after });
     return html`<a class="button" href="${atResults(href)}">${name}</a>`;

@@ -8,7 +8,7 @@
 import type { FindResult, FoundHandler, FoundJob, FoundMessage } from "@bq/core/operations";
 import { html } from "hono/html";
 import { jobProgress } from "../../text/job_words.ts";
-import { gapLines, NOT_FOUND, searchedLines } from "../../text/search_words.ts";
+import { gapLines, noMatchWords, searchedLines } from "../../text/search_words.ts";
 import type { MessageLocation, Site } from "../site.ts";
 import {
   ago,
@@ -67,7 +67,12 @@ export function searchingPage(
  *
  * @param pageMessage Set if the list is part of a message's page. That message is highlighted.
  */
-export function traceList(site: Site, result: FindResult, pageMessage?: FoundMessage): Html {
+export function traceList(
+  site: Site,
+  id: string,
+  result: FindResult,
+  pageMessage?: FoundMessage,
+): Html {
   const { messages, running, jobs = [] } = result;
   const total = messages.length + running.length + jobs.length;
   const paragraphs = (texts: readonly string[]): Html | undefined =>
@@ -77,8 +82,8 @@ export function traceList(site: Site, result: FindResult, pageMessage?: FoundMes
   const gapsRow = ["Not searched", paragraphs(gapLines(result))] as const;
   if (total === 0) {
     const coverage = factList([["Searched", paragraphs(searchedLines(result))], gapsRow]);
-    const nothingFound = emptyState("search", "Nothing found", NOT_FOUND);
-    return html`${nothingFound}<section class="card">${coverage}</section>`;
+    const { title, text } = noMatchWords(id, result);
+    return html`${emptyState("search", title, text)}<section class="card">${coverage}</section>`;
   }
   const steps = [
     ...jobs.map((job) => jobStep(site, job)),

@@ -10,7 +10,8 @@ import type { Pause } from "@bq/core/companion";
 import type { FoundWorker, QueueWork, Workforce } from "@bq/core/operations";
 import { html } from "hono/html";
 import { withCompanionHint } from "../../text/companion_hint.ts";
-import { permitsText, workerState } from "../../text/words.ts";
+import { COMPANION_DOWN } from "../../text/search_words.ts";
+import { limitText, permitsText, workerState } from "../../text/words.ts";
 import type { Site } from "../site.ts";
 import {
   ago,
@@ -64,7 +65,7 @@ export function noCompanion(): Html {
 /** Renders the notice that replaces the list while the companion is down. */
 export function unknownWorkers(error: Error): Html {
   const cause = html`<span id="cause">${errorText(error, 2_000)}</span>`;
-  return emptyState("alert", "Cannot list the workers", cause);
+  return emptyState("alert", COMPANION_DOWN, html`The workers are unknown. ${cause}`);
 }
 
 /** Renders a card for each queue on this page. `total` is the number of queues on all pages. */
@@ -112,8 +113,11 @@ function pauseLink(site: Site, queue: string | null, isPaused: boolean): Html | 
 
 function workCard(site: Site, { span }: WorkersView, work: QueueWork): Html {
   const { queue, pause, workers, silent = [], minutes } = work;
-  // A pause whose `queue` is null applies to all queues, and this card's button cannot resume it.
+  // A pause whose `queue` is null applies to all queues, and can only be ended for all of them.
   const queuePause = pause?.queue === null ? null : pause;
+  const button = pause?.queue === null
+    ? site.options.queues === undefined && pauseLink(site, null, true)
+    : pauseLink(site, queue, pause !== null);
   const table = html`
     <table class="rows workers">
       <thead>
@@ -141,7 +145,7 @@ function workCard(site: Site, { span }: WorkersView, work: QueueWork): Html {
           ${pause && html`<span class="chip ready">paused</span>`}
           ${queuePause && html`<span class="quiet">${pauseAgeAndReason(site, queuePause)}</span>`}
         </div>
-        ${pauseLink(site, queue, queuePause !== null)}
+        ${button}
       </div>
       ${minuteChart(minutes, span, site.now())}
       ${workers.length + silent.length > 0
@@ -170,7 +174,8 @@ function workerRow(site: Site, worker: FoundWorker, isPaused: boolean, isSilent 
     : workerState(worker);
   // The CSS class colours the state's chip. `paused` holds a reason, and "manual" means a requested
   // pause, which is not a fault. A worker confirms its queue's pause by reporting that reason.
-  const isPlanned = paused === "manual" || stateText === "limited";
+  const limit = !isSilent && limitText(worker);
+  const isPlanned = paused === "manual" || limit;
   const activeChipClass = state === "working" && !stalled ? "inFlight" : "warn";
   const chipClass = isSilent ? "warn" : isPlanned ? "ready" : activeChipClass;
   return html`
@@ -187,6 +192,7 @@ function workerRow(site: Site, worker: FoundWorker, isPaused: boolean, isSilent 
       <td data-label="State">
         <span class="chip ${chipClass}">${displayText(stateText)}</span>
         ${isPaused && paused !== "manual" && html`<p class="quiet">pause not confirmed</p>`}
+        ${limit && html`<p class="quiet">${limit}</p>`}
         ${worker.shared && html`<p class="quiet">permits: ${permitsText(worker)}</p>`}
       </td>
       <td class="number" data-label="Running">${formatCount(runningCount)} of ${formatCount(

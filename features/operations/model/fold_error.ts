@@ -12,16 +12,18 @@ const MAX_INPUT_LENGTH = 600;
 const MAX_CAUSE_LENGTH = 200;
 
 const EMAIL = /[\w.+-]{1,64}@[\w-]+(?:\.[\w-]+)+/g;
+/** A URL's `user:password@`. With a host after it, it would pass for an email address. */
+const URL_LOGIN = /:\/\/[^\s/]*@(?!\S*@)/g;
 const UUID = /[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}/gi;
 /** A word that contains a digit. It spans punctuation before digits, as in `1.5` or `09:30`. */
 const WORD_WITH_DIGIT = /\b[A-Za-z_]*\d\w*(?:[.:,-]\d\w*)*/g;
 
 /**
- * A status or error code. It is not masked, because it indicates whether a retry can help. In
- * order, the patterns match text such as `HTTP 503`, `exit code 137`, `responded with 502`,
- * `got 500`, a leading `404: `, and a database code such as `ORA-00001`.
+ * Text whose digits tell causes apart, and are not masked. In order, the patterns match text such
+ * as `HTTP 503`, `exit code 137`, `responded with 502`, `got 500`, a leading `404: `, a database
+ * code such as `ORA-00001`, a standard such as `UTF-8`, and the host after a URL's login.
  */
-const STATUS_CODE = new RegExp(
+const KEPT_TEXT = new RegExp(
   `(${
     [
       /\b(?:https?(?:\/[\d.]+)?|smtp|status|statusCode|status_code|error)\W{0,3}[1-5]\d\d(?![\w.:,-]?\d)\b/,
@@ -30,6 +32,8 @@ const STATUS_CODE = new RegExp(
       /\b(?:returned|got)\W{1,3}[45]\d\d(?=$|[:;)]|[,.]\D| from\b)/,
       /^[45]\d\d(?=$|: | -)/,
       /\bSQLSTATE\W{0,3}[\dA-Z]{5}\b|\bORA-\d{5}\b|\bError \d{4}(?= \(|:)/,
+      /\b(?:UTF-(?:8|16|32)(?:[BL]E)?|(?:SHA|AES)-(?:1|128|256|384|512)|ISO-8859-\d\d?)\b/,
+      /(?<=:\/\/\*{3}@)[\w.-]+/,
     ].map(({ source }) => source).join("|")
   })`,
   "i",
@@ -43,7 +47,7 @@ const QUERY_PARAMS_START = /\nparams: /;
 
 /**
  * Replaces numbers with `<n>`, ids with `<id>` and email addresses with `<email>`, and joins the
- * lines. Status codes are kept. Stack frames and query parameters are removed.
+ * lines. Status codes are kept. Stack frames, query parameters and logins are removed.
  */
 export function foldError(error: string): string {
   const withoutParams = error.slice(0, MAX_INPUT_LENGTH).split(QUERY_PARAMS_START, 1)[0]!;
@@ -51,10 +55,10 @@ export function foldError(error: string): string {
 }
 
 function maskVariableParts(text: string): string {
-  if (text.includes("@")) text = text.replace(EMAIL, "<email>");
+  if (text.includes("@")) text = text.replace(URL_LOGIN, "://***@").replace(EMAIL, "<email>");
   if (text.includes("-")) text = text.replace(UUID, "<id>");
-  // The pattern has one capturing group, so `split` puts the codes at the odd indexes.
-  const parts = text.split(STATUS_CODE).map((part, index) =>
+  // The pattern has one capturing group, so `split` puts the kept text at the odd indexes.
+  const parts = text.split(KEPT_TEXT).map((part, index) =>
     index % 2 === 1 ? part : part.replace(WORD_WITH_DIGIT, maskWord)
   );
   text = parts.join("").replace(/\s{2,}|[^\S ]/g, " ").trim();

@@ -282,7 +282,12 @@ class Search {
   async jobs(ids: readonly string[]): Promise<void> {
     const { queues: requestedQueues, signal } = this.#options;
     if (!this.#searched.some(({ kind }) => kind === "timers")) return;
-    const jobs = await tryOptionalQuery(this.#bq, signal, () => findJobsById(this.#bq, ids)) ?? [];
+    const jobs = await tryOptionalQuery(this.#bq, signal, () => findJobsById(this.#bq, ids));
+    if (jobs === undefined) {
+      const text = "the companion did not return the records of jobs";
+      this.#gaps.push({ kind: "timers", queue: null, reason: "companionDown", text });
+      return;
+    }
     this.#jobs = jobs.filter((job) => isInQueues(requestedQueues, job));
   }
 

@@ -80,7 +80,11 @@ interface Facts {
   readonly overdueMs: number;
   readonly late?: readonly LateSchedule[];
   readonly nowMs: number;
+  /** True if the broker counts the messages in flight as ready. */
+  readonly readyHasInFlight?: boolean;
 }
+
+const BROKERS_WITH_IN_FLIGHT_AS_READY = ["kafka", "azure-service-bus"];
 
 /** A queue is falling behind once its first ready message is this old. */
 const BACKLOG_AGE_MS = 900_000;
@@ -170,15 +174,17 @@ export async function statuses(
     pendingReports ??= linkOf(bq).then((link) => reportsOf(link, CRASH_WINDOW_MS));
   let rows = await countWithTimers(bq, options, readReports);
   const nowMs = bq.internals.clock.now();
+  const readyHasInFlight = BROKERS_WITH_IN_FLIGHT_AS_READY.includes(bq.transport.name);
+  const toRow = (facts: Facts): QueueWithStatus => withStatus({ ...facts, readyHasInFlight });
   if (hasCompanion(bq) && !rows.some(({ timersError }) => timersError)) {
     try {
-      return (await untilAborted(readFacts(bq, rows, readReports, nowMs), signal)).map(withStatus);
+      return (await untilAborted(readFacts(bq, rows, readReports, nowMs), signal)).map(toRow);
     } catch (error) {
       signal?.throwIfAborted();
       rows = rows.map((row) => ({ ...row, timersError: asError(error) }));
     }
   }
-  return rows.map((counts) => withStatus({ counts, work: undefined, overdueMs: 0, nowMs }));
+  return rows.map((counts) => toRow({ counts, work: undefined, overdueMs: 0, nowMs }));
 }
 
 async function readFacts(
@@ -547,22 +553,32 @@ function fallbackStatus(facts: Facts): QueueStatus {
   }
   const live = work?.workers ?? [];
   const running = live.reduce((sum, { runningCount }) => sum + runningCount, 0);
-  const isEmpty = ready + inFlight + running === 0;
-  if (live.length > 0) {
-    const silentSentence = work!.silent ? ` Stopped reporting: ${formatNames(work!.silent)}.` : "";
-    const reason = `${pluralize(live.length, "worker")}, ${pluralize(running, "running handler")}.`;
-    return createStatus(isEmpty ? "idle" : "working", reason + silentSentence);
-  }
-  const noWorkerText = work
+  const silentSentence = work?.silent ? ` Stopped reporting: ${formatNames(work.silent)}.` : "";
+  const workerText = live.length > 0
+    ? `${pluralize(live.length, "worker")}, ${pluralize(running, "running handler")}.` +
+      silentSentence
+    : work
     ? "No worker is reporting to the companion."
     : "Workers are visible only with a companion.";
-  if (!isEmpty || unknown?.includes("ready")) return createStatus("unknown", noWorkerText);
-  const waiting = delayed > 0
-    ? `${formatWaiting(delayed)} for a retry or a delay.`
-    : unknown?.includes("delayed")
-    ? "No message is ready."
-    : "No message is waiting.";
-  return createStatus("idle", `${waiting} ${noWorkerText}`);
+  if (ready + inFlight + running > 0) {
+    return createStatus(live.length > 0 ? "working" : "unknown", workerText);
+  }
+  if (unknown?.includes("ready")) return createStatus("unknown", workerText);
+  // Workers that report to the companion have said what they are running.
+  const mayBeRunning = live.length === 0 && unknown?.includes("inFlight") &&
+    !facts.readyHasInFlight;
+  const uncounted = [unknown?.includes("delayed") && "delayed", mayBeRunning && "in flight"]
+    .filter(Boolean).join(" or ");
+  const state = uncounted ? "unknown" : "idle";
+  if (delayed > 0) {
+    const reason = `${formatWaiting(delayed)} for a retry or a delay. ${workerText}`;
+    return { state, label: "waiting", reason };
+  }
+  if (uncounted) {
+    const reason = `Messages that are ${uncounted} were not counted. ${workerText}`;
+    return { state, label: "nothing ready", reason };
+  }
+  return createStatus(state, live.length > 0 ? workerText : `No message is waiting. ${workerText}`);
 }
 
 function slotsOf(workers: readonly FoundWorker[]): number {

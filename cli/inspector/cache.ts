@@ -51,6 +51,11 @@ export class ExpiringCache<Value> {
     this.#entries.delete(key);
   }
 
+  clear(): void {
+    this.#entries.clear();
+    this.#totalWeight = 0;
+  }
+
   #evict(): void {
     for (const [key, { atMs }] of this.#entries) {
       const { size } = this.#entries;

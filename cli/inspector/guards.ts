@@ -3,8 +3,9 @@
  * and cross-site request forgery, and adds security headers to responses.
  *
  * Every request, even for styles and downloads, must pass `authorize` and be addressed to a known
- * host. A GET never changes a queue, and any other request must come from the inspector's own
- * pages. The pages show message fields as text, and work without JavaScript.
+ * host. Any request but a GET must come from the inspector's own pages. A GET changes no queue,
+ * except that a click on those pages may browse one for which the user has consented (see
+ * `consent.ts`). The pages show message fields as text, and work without JavaScript.
  *
  * @module
  */
@@ -68,4 +69,19 @@ export function isSameOrigin(request: Request, hosts: readonly string[]): boolea
   const { host, hostname } = new URL(origin);
   // A proxy may have rewritten `Host`. Then trust `Sec-Fetch-Site`, if the origin is in `hosts`.
   return host === requestHost(request) || (fetchSite !== null && hosts.includes(hostname));
+}
+
+/**
+ * Returns true for a GET with which the user moves from one of the inspector's pages to another. A
+ * link on another site, a bookmark, a prefetch and a live update do not count.
+ */
+export function isOwnNavigation(request: Request): boolean {
+  const { method, headers } = request;
+  if (method !== "GET" || headers.has("sec-purpose") || headers.has("purpose")) return false;
+  if (!headers.get("accept")?.includes("text/html")) return false;
+  const fetchSite = headers.get("sec-fetch-site");
+  if (fetchSite !== null) return fetchSite === "same-origin";
+  // Browsers send `Sec-Fetch-Site` only over HTTPS and to localhost.
+  const referrer = headers.get("referer") ?? "";
+  return URL.canParse(referrer) && new URL(referrer).host === requestHost(request);
 }

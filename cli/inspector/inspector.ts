@@ -9,9 +9,11 @@ import { type BabelQueue, BabelQueueError } from "@bq/core";
 import { Hono } from "hono";
 import { bodyLimit } from "hono/body-limit";
 import { HTTPException } from "hono/http-exception";
+import { Answers } from "./answers.ts";
 import { ASSETS } from "./assets/files.ts";
 import { isKnownHost, isSameOrigin, plainTextError, withSecurityHeaders } from "./guards.ts";
 import { addJobRoutes } from "./job_routes.ts";
+import { withNavigation } from "./navigation.ts";
 import { checkedOptions, type InspectorOptions } from "./options.ts";
 import { addReadRoutes } from "./reading.ts";
 import { Scrapes } from "./scrapes.ts";
@@ -61,7 +63,8 @@ export function inspector(
 export function createHandler(
   site: Site,
 ): (request: Request, bindings?: unknown) => Promise<Response> {
-  const app = createApp(site);
+  const answers = new Answers(site);
+  const app = createApp(site, answers);
   const hosts = (site.options.hosts ?? []).map((name) => name.toLowerCase());
   return async (request, bindings) => {
     checkRequest(request);
@@ -81,7 +84,8 @@ export function createHandler(
     const verdict = await site.options.authorize(request);
     if (isResponse(verdict)) return verdict;
     if (verdict !== true) return plainTextError(403, "Cannot open the inspector: access is denied");
-    return withSecurityHeaders(await app.fetch(request, bindings));
+    const response = await answers.redirectIfPosted(request, await app.fetch(request, bindings));
+    return withSecurityHeaders(await withNavigation(site, request, response));
   };
 }
 
@@ -96,7 +100,7 @@ function checkRequest(request: Partial<Request> | undefined): void {
 }
 
 /** Creates the router, without the access checks that `createHandler` puts before it. */
-export function createApp(site: Site): Hono {
+export function createApp(site: Site, answers: Answers = new Answers(site)): Hono {
   const app = new Hono({ getPath: (request: Request): string => site.pathOf(request) });
   app.use(bodyLimit({
     maxSize: MAX_FORM_BYTES,
@@ -110,6 +114,7 @@ export function createApp(site: Site): Hono {
   }
   const scrapes = new Scrapes(site);
   app.get("/metrics", () => scrapes.answer());
+  app.get("/answer", (c) => answers.show(c.req.query("id") ?? ""));
   addReadRoutes(app, site);
   addTraceRoutes(app, site);
   addPlanRoutes(app, site);

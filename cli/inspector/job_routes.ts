@@ -20,12 +20,11 @@ import { withCompanionHint } from "../text/companion_hint.ts";
 import { isUnfinished, JOB_STATES, NO_RECORD } from "../text/job_words.ts";
 import { readForm } from "./form.ts";
 import { beforeChange, duringChange } from "./outage.ts";
-import { listUrlOf } from "./plan_origin.ts";
 import { type RetryScope, TRIAL_SIZE } from "./plans.ts";
 import type { Site } from "./site.ts";
 import { warnOfTrialFailures } from "./trial.ts";
 import { jobSearchPage, jobsPage, jobsWithoutCompanion } from "./views/job_list.ts";
-import { retryConsentPage, retryOrigin } from "./views/job_retry.ts";
+import { retriedJobsUrl, retryConsentPage } from "./views/job_retry.ts";
 import { cancelPage, jobStatusPage } from "./views/job_status.ts";
 import { lateCancelPage } from "./views/outcome.ts";
 import { PAGE_SIZE } from "./views/pager.ts";
@@ -63,7 +62,7 @@ export function addJobRoutes(app: Hono, site: Site): void {
     if (site.receiveWarning !== undefined) {
       return c.html(retryConsentPage(site, scope, site.receiveWarning));
     }
-    return c.redirect(retryOrigin(site, scope).href, 303);
+    return c.redirect(retriedJobsUrl(site, scope), 303);
   });
 
   // Only creates the plan (a preview). `writing.ts` shows it at `/job` and applies it at `/apply`.
@@ -92,7 +91,6 @@ export function addJobRoutes(app: Hono, site: Site): void {
       request: { query: c.req.query(), form: [] },
       picked: 0,
       isTrial,
-      listUrl: scope.queue === undefined ? undefined : listUrlOf(c, site, scope.queue),
       trialWarning: await warnOfTrialFailures(site, c.req.query("afterTrial"), { plan, where }),
     });
     return c.redirect(site.link("job", { id: tracked.id }), 303);

@@ -62,8 +62,6 @@ export interface TrackedPlan {
   readonly isTrial: boolean;
   /** True for a redrive if every dead letter that was checked belongs to a job. */
   readonly hasOnlyJobs?: boolean;
-  /** The list of dead letters or timers, with its filter, from which the user came. */
-  readonly listUrl?: string | undefined;
   /** For the plan that follows a trial, a warning about messages that failed again in the trial. */
   readonly trialWarning?: string | undefined;
   /** Abort this to stop the run. */

@@ -32,7 +32,6 @@ import { planMaskedEdit } from "./edit_plan.ts";
 import { readForm } from "./form.ts";
 import { selectsOnlyJobs } from "./job_selection.ts";
 import { beforeChange, duringChange } from "./outage.ts";
-import { listUrlOf } from "./plan_origin.ts";
 import { readOperation, readScope, readSelection } from "./plan_request.ts";
 import { findWithoutReceiving } from "./reading.ts";
 import type { Site } from "./site.ts";
@@ -156,7 +155,6 @@ export function addPlanRoutes(app: Hono, site: Site): void {
       picked: ref === "" ? refs.length : 0,
       isTrial,
       hasOnlyJobs,
-      listUrl: listUrlOf(c, site, queue),
       // A message that fails again gets a new ref, so a selection by refs cannot include it.
       trialWarning: refs.length > 0
         ? undefined
@@ -185,6 +183,7 @@ export function addPlanRoutes(app: Hono, site: Site): void {
     site.plans.start(trackedPlan, rate);
     // The plan is about to remove these messages, so their cached copies must not be shown again.
     for (const message of trackedPlan.plan.sample) site.forget(message);
+    site.cachedPages.clear();
     return c.redirect(site.link("job", { id: trackedPlan.id }), 303);
   });
 

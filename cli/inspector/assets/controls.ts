@@ -117,6 +117,7 @@ input[aria-invalid="true"] { border-color: var(--bad); }
   background: var(--accent-soft);
 }
 .notice > :first-child { flex: 1 1 260px; }
+.notice summary { cursor: pointer; }
 .notice.warn { background: var(--warn-soft); color: var(--warn); }
 .notice.bad, #outage:not(:empty) { background: var(--bad-soft); color: var(--bad); }
 

@@ -129,7 +129,11 @@ addEventListener("click", (event) => {
   // A download does not leave the page, so nothing would end the loading bar.
   const isDownload = ["export", "bytes"].includes(link?.pathname.split("/").pop());
   const elsewhere = event.ctrlKey || event.metaKey || event.shiftKey || event.altKey;
-  if (link && !isDownload && !elsewhere) setLoading(true);
+  if (!link || isDownload || elsewhere) return;
+  setLoading(true);
+  // A link to an anchor of this page, such as the current tab, would only scroll.
+  const isSamePage = link.pathname === location.pathname && link.search === location.search;
+  if (link.hash && isSamePage) setTimeout(reload);
 });
 
 addEventListener("keydown", (event) => {

@@ -10,10 +10,11 @@ import type { JsonObject } from "@bq/core";
 import { html } from "hono/html";
 import { maskForEditor } from "../changes.ts";
 import type { Difference, Differences } from "../differences.ts";
+import { cancelLink } from "../navigation.ts";
 import type { Site } from "../site.ts";
 import { formatData, MAX_CODE_CHARS } from "./code.ts";
 import { countWithNoun, displayText, formatCount, type Html } from "./format.ts";
-import { layout } from "./layout.ts";
+import { browseReminder, layout } from "./layout.ts";
 
 /** What the editor shows: which dead letters are being edited, and the text to edit. */
 export interface EditView {
@@ -43,7 +44,9 @@ export function editPage(site: Site, { queue, where, ref, whole, text, problem }
   const deadLetters = { queue, dead: true };
   const deadLetterQueue = site.nameOf(deadLetters);
   const listUrl = site.link("messages", { ...deadLetters, where });
-  const backUrl = ref === "" ? listUrl : site.link("message", { ...deadLetters, ref });
+  const cancel = ref === ""
+    ? cancelLink(listUrl)
+    : html`<a class="button" href="${site.link("message", { ...deadLetters, ref })}">Cancel</a>`;
   const filterClause = where === "" ? "" : html`
     that match <code>${displayText(where, 500)}</code>
   `;
@@ -67,8 +70,9 @@ export function editPage(site: Site, { queue, where, ref, whole, text, problem }
       <p class="quiet" id="help">${help}</p>
       <textarea id="text" name="text" rows="${whole ? 18 : 8}" aria-describedby="help"
         autocapitalize="off" spellcheck="false" required>${text}</textarea>
-      ${site.receiveWarning && html`<p class="quiet">${site.receiveWarning}</p>`}
-      <div class="actions"><button class="button primary">Show the plan</button><a class="button" href="${backUrl}">Cancel</a></div>
+      ${site.receiveWarning &&
+        html`<div class="quiet">${browseReminder(site.receiveWarning)}</div>`}
+      <div class="actions"><button class="button primary">Show the plan</button>${cancel}</div>
     </form>
   `;
   return layout(site, { title: "Edit", parents: [[deadLetterQueue, listUrl]] }, content);

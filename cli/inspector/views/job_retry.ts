@@ -99,10 +99,16 @@ function retryAdvice({ plan, hasOnlyJobs }: TrackedPlan): string {
   return "Some of these dead letters are jobs. Retry those jobs instead of redriving them";
 }
 
-/** Returns the name and URL of a retry's parent page: the job, or the list of failed jobs. */
-export function retryOrigin(site: Site, { id, urn }: RetryScope): { name: string; href: string } {
-  if (id !== undefined) return { name: id, href: site.link("jobs", { id }) };
-  return { name: "Failed jobs", href: site.link("jobs", { state: "failed", urn }) };
+/** Returns the URL of what a retry covers: the job, or the list of failed jobs. */
+export function retriedJobsUrl(site: Site, { id, urn }: RetryScope): string {
+  return site.link("jobs", id === undefined ? { state: "failed", urn } : { id });
+}
+
+/** Returns the breadcrumbs of a retry's pages. */
+export function retryParents(site: Site, scope: RetryScope): [string, string][] {
+  const url = retriedJobsUrl(site, scope);
+  if (scope.id === undefined) return [["Failed jobs", url]];
+  return [["Jobs", site.link("jobs")], [scope.id, url]];
 }
 
 function retryUrl(site: Site, { id, ...selection }: RetryScope, extra: Query = {}): string {
@@ -130,7 +136,5 @@ export function retryConsentPage(site: Site, scope: RetryScope, sideEffects: str
     </div>
     ${browseConsentPrompt(retryUrl(site, scope), sideEffects, "Browse and plan the retry")}
   `;
-  const { name, href } = retryOrigin(site, scope);
-  const parents = [["Jobs", site.link("jobs")], [name, href]] as const;
-  return layout(site, { title, parents }, content);
+  return layout(site, { title, parents: retryParents(site, scope) }, content);
 }

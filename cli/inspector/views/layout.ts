@@ -11,6 +11,7 @@ import { type Location, locationOf } from "@bq/core/operations";
 import { html } from "hono/html";
 import { parseLabel } from "../../text/label.ts";
 import { ASSETS } from "../assets/files.ts";
+import { backLink } from "../navigation.ts";
 import { actionOf } from "../plans.ts";
 import type { Site } from "../site.ts";
 import { ago, displayText, formatCount, type Html } from "./format.ts";
@@ -38,7 +39,10 @@ export type Icon = keyof typeof ICONS;
 /** A page's settings for `layout`. */
 export interface PageOptions {
   readonly title: string;
-  /** The breadcrumbs after "Queues", as names and URLs. If absent, the page has no breadcrumbs. */
+  /**
+   * The breadcrumbs after "Queues", as names and URLs. If absent, the page has no breadcrumbs. The
+   * list that the user came from replaces the first.
+   */
   readonly parents?: readonly (readonly [string, string])[];
   /**
    * Turns on live updates. Every `everyMs`, the browser fetches `from` (by default the page's own
@@ -68,7 +72,11 @@ export function layout(site: Site, { title, parents, live }: PageOptions, conten
   const reloadFlag = live?.whole ? "true" : "";
   const noScriptRefresh = html`<noscript><meta http-equiv="refresh" content="2"></noscript>`;
   const breadcrumbs = [["Queues", site.link("")] as const, ...parents ?? []]
-    .map(([name, href]) => html`<a href="${href}">${displayText(name)}</a>`);
+    .map(([name, href], index) =>
+      index === 1
+        ? backLink("crumb", href, displayText(name), "")
+        : html`<a href="${href}">${displayText(name)}</a>`
+    );
   // `html` renders booleans as nothing, so a page with `live.whole` lists no running plans.
   return html`
     <!DOCTYPE html>
@@ -217,6 +225,17 @@ export function browseConsentPrompt(
   );
 }
 
+/** Renders one line, starting with `lead`, that unfolds to the side effects of browsing, if any. */
+export function browseReminder(sideEffects: string, lead?: Html): Html {
+  if (sideEffects === "") return html`<span>${lead}</span>`;
+  return html`
+    <details>
+      <summary>${lead} Browsing receives the messages, and can reorder them.</summary>
+      <p>${sideEffects}</p>
+    </details>
+  `;
+}
+
 /** Renders a cached list that was browsed with consent, its age, and a button to browse again. */
 export function cachedBrowseResult(
   site: Site,
@@ -227,7 +246,7 @@ export function cachedBrowseResult(
 ): Html {
   return html`
     <form class="notice" method="post" action="${formUrl}">
-      <span>Last browsed ${ago(browsedAtMs, site.now())}. ${sideEffects}</span>
+      ${browseReminder(sideEffects, html`Last browsed ${ago(browsedAtMs, site.now())}.`)}
       <button class="button">Browse again</button>
     </form>
     ${content}

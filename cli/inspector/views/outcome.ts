@@ -7,6 +7,7 @@
 import type { Schedule } from "@bq/core/companion";
 import type { JobDetails } from "@bq/core/operations";
 import { html } from "hono/html";
+import { backLink } from "../navigation.ts";
 import type { Site } from "../site.ts";
 import { displayText, type Html } from "./format.ts";
 import { emptyState, layout } from "./layout.ts";
@@ -31,7 +32,7 @@ export function scheduleRemovedPage(site: Site, { name, queue, urn }: Schedule):
   const text = `'${displayText(name)}' no longer sends ${displayText(urn)} to ${
     displayText(queue)
   }.`;
-  const link = html`<a class="button primary" href="${site.link("")}">Back to the queues</a>`;
+  const link = backLink("back", site.link(""), "Back to the queues", "button primary");
   const content = html`
     <h1 class="unseen">Remove a schedule</h1>
     ${emptyState("check", title, text, link)}

@@ -26,6 +26,7 @@ import { whySkipped } from "../../text/skip_words.ts";
 import { targetStatus } from "../../text/words.ts";
 import { HAS_FIELDS } from "../form.ts";
 import { isRetryAdvice } from "../job_selection.ts";
+import { backLink } from "../navigation.ts";
 import {
   actionOf,
   CLEAR_TEXT_FIELD,
@@ -38,7 +39,7 @@ import type { Query, Site } from "../site.ts";
 import type { Fate } from "../trial.ts";
 import { storedFailure } from "./failure.ts";
 import { countWithNoun, displayText, errorText, formatCount, type Html } from "./format.ts";
-import { retryOffer, retryOrigin } from "./job_retry.ts";
+import { retriedJobsUrl, retryOffer, retryParents } from "./job_retry.ts";
 import { emptyState, factList, formatLocation, layout, warningList } from "./layout.ts";
 import { messageRow, messageTable } from "./queue.ts";
 
@@ -89,28 +90,51 @@ function titleOf(tracked: TrackedPlan): string {
   return `${verb} ${countWithNoun(tracked.plan.count, plannedNoun(tracked))}`;
 }
 
-function backLinkLabel({ plan, retryOf }: TrackedPlan): string {
-  if (retryOf === undefined) return `Back to the ${messageNoun(plan)}s`;
-  return retryOf.id === undefined ? "Back to the failed jobs" : "Back to the job";
+/** Returns the URL of what the plan selects, for a user who did not come from a list. */
+function selectionUrl(site: Site, { plan, queue, request, retryOf }: TrackedPlan): string {
+  if (retryOf !== undefined) return retriedJobsUrl(site, retryOf);
+  const { timers } = plan;
+  return site.link(timers ? "messages" : "causes", {
+    queue,
+    timers,
+    where: request.query["where"],
+  });
+}
+
+/** Renders "Cancel" or "Back to …". The retry of one job returns to that job, and not to a list. */
+function exitLink(
+  site: Site,
+  tracked: TrackedPlan,
+  kind: "cancel" | "back",
+  className = "button",
+): Html {
+  const { plan, retryOf } = tracked;
+  const url = selectionUrl(site, tracked);
+  const noun = !retryOf ? `${messageNoun(plan)}s` : retryOf.id ? "job" : "failed jobs";
+  const text = kind === "cancel" ? "Cancel" : `Back to the ${noun}`;
+  return retryOf?.id === undefined
+    ? backLink(kind, url, text, className)
+    : html`<a class="${className}" href="${url}">${text}</a>`;
 }
 
 /** Renders the plan's current step. `fates` is empty except after a trial. */
 export function planPage(site: Site, tracked: TrackedPlan, fates: readonly Fate[]): Html {
-  const { plan, progress, report, listUrl, retryOf } = tracked;
-  const parentPage = retryOf && retryOrigin(site, retryOf);
-  const backUrl = parentPage?.href ?? listUrl!;
+  const { plan, progress, report, retryOf } = tracked;
+  const parents = retryOf
+    ? retryParents(site, retryOf)
+    : [[plan.queue, selectionUrl(site, tracked)] as const];
   const title = titleOf(tracked);
   const stepIndex = report ? 2 : progress ? 1 : 0;
   const steps = ["Plan", "Progress", "Report"].map((name, index) =>
     html`<li aria-current="${index === stepIndex ? "step" : "false"}">${name}</li>`
   );
   const body = report
-    ? html`${reportStep(site, tracked, report, backUrl)}${
+    ? html`${reportStep(site, tracked, report)}${
       fates.length > 0 && fateList(site, tracked, fates)
     }`
     : progress
     ? progressStep(site, tracked, progress)
-    : previewStep(site, tracked, title, backUrl);
+    : previewStep(site, tracked, title);
   const content = html`
     <div class="heading">
       <h1>${title}</h1>
@@ -119,11 +143,7 @@ export function planPage(site: Site, tracked: TrackedPlan, fates: readonly Fate[
   `;
   // While the plan runs, poll its progress. `whole` reloads the page once the report is ready.
   const live = stepIndex === 1 ? { live: { everyMs: 500, whole: true } } : {};
-  return layout(
-    site,
-    { title, parents: [[parentPage?.name ?? plan.queue, backUrl]], ...live },
-    content,
-  );
+  return layout(site, { title, parents, ...live }, content);
 }
 
 function countList(counts: Readonly<Record<string, number>>): Html | undefined {
@@ -230,7 +250,7 @@ function workQueueOf(
     queue;
 }
 
-function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: string): Html {
+function previewStep(site: Site, tracked: TrackedPlan, title: string): Html {
   const { id, plan, queue, where, change, picked: tickedRowCount, retryOf, trialWarning } = tracked;
   const scheduleName = scheduleNameOf(tracked);
   const filter = where === ""
@@ -262,7 +282,7 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
     ],
   ]);
   if (plan.count === 0) {
-    const link = html`<a class="button" href="${backUrl}">${backLinkLabel(tracked)}</a>`;
+    const link = exitLink(site, tracked, "back");
     const emptyCard = emptyState("inbox", "Nothing to do", "This plan affects no messages.", link);
     // If messages were skipped because they have no target queue, let the user name one.
     return html`${warnings}${emptyCard}<section class="card">${summary}${
@@ -287,7 +307,7 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
   // A retry offer replaces the plan's own advice to retry, which is written for the command line.
   const notes = offer ? plan.notes.filter((note) => !isRetryAdvice(note)) : plan.notes;
   const applyButtonClass = isDrop ? "danger" : offer?.mainButton ? "" : "primary";
-  const cancelLink = html`<a class="button" href="${tracked.listUrl ?? backUrl}">Cancel</a>`;
+  const cancelLink = exitLink(site, tracked, "cancel");
   const hasRateField = plan.count > 1;
   // The button always submits the rate field, whereas a bare POST to the form's URL sets no rate.
   const submitUrl = site.link("apply", { id, ...hasRateField && HAS_FIELDS });
@@ -376,9 +396,8 @@ function reportStep(
   site: Site,
   tracked: TrackedPlan,
   { done, total, failed, stopped, error, missing = 0 }: Report,
-  backUrl: string,
 ): Html {
-  const { id, plan, isTrial, request, retryOf, listUrl } = tracked;
+  const { id, plan, isTrial, request, retryOf } = tracked;
   const { past } = ACTION_WORDS[actionOf(tracked)];
   // The plan's other messages were not found again, so a new plan would not find them either.
   const noneRemain = missing > 0 && done + missing === total;
@@ -405,15 +424,13 @@ function reportStep(
     noneRemain ? missingText(tracked, missing) : "",
     isFullyApplied || noneRemain ? "" : "Create a new plan for the remaining messages.",
   ].join(" ");
-  const link = html`<a class="button primary" href="${backUrl}">${backLinkLabel(tracked)}</a>`;
-  const listLink = retryOf && listUrl &&
-    html`<a class="button" href="${listUrl}">Back to the dead letters</a>`;
+  const link = exitLink(site, tracked, "back", "button primary");
   const planTheRestForm = isTrial &&
     replanForm(site, tracked, html`<button class="button">Plan the rest</button>`, {
       query: { afterTrial: id, fields: request.form.length > 0 },
     });
   const iconName = isFullyApplied && !leavesWork ? "check" : stopped && !error ? "stop" : "alert";
-  return emptyState(iconName, title, text, html`${link}${listLink}${planTheRestForm}`);
+  return emptyState(iconName, title, text, html`${link}${planTheRestForm}`);
 }
 
 /** Explains why `count` of the planned messages were not found when the plan ran. */

@@ -10,6 +10,7 @@ import type { Location } from "@bq/core/operations";
 import { html } from "hono/html";
 import { ruleText } from "../../text/schedule_rule.ts";
 import { SCHEDULE_REMOVAL } from "../../text/words.ts";
+import { cancelLink } from "../navigation.ts";
 import type { Site } from "../site.ts";
 import { countWithNoun, displayText, due, formatDate, type Html } from "./format.ts";
 import { formatLocation, layout } from "./layout.ts";
@@ -124,7 +125,7 @@ export function removalPage(site: Site, { name, queue, urn }: Schedule, location
       <p>On ${formatLocation(site, location)}</p>
       <div class="actions">
         <button class="button danger">Remove now</button>
-        <a class="button" href="${timersUrl}">Cancel</a>
+        ${cancelLink(timersUrl)}
       </div>
     </form>
   `;

@@ -44,9 +44,7 @@ async function setUpFailedJobs(causes: readonly string[]): Promise<Visit> {
 /** Applies a retry plan, and returns its report page. */
 async function applyRetry(visit: Visit, plan: Answer): Promise<Answer> {
   await visit.post(linkTo("apply", plan));
-  await eventually(async () =>
-    visibleText(await visit.get(plan.path)).includes("Back to the failed")
-  );
+  await eventually(async () => visibleText(await visit.get(plan.path)).includes("Back to the"));
   return await visit.get(plan.path);
 }
 

@@ -23,12 +23,7 @@ const PHOTO = "urn:shop:photos:resize";
 const withCompanion = (): Visit => new Visit({}, memory(), { companion: true });
 
 function hrefOf(label: string, { text }: Answer): string | undefined {
-  return new RegExp(`href="([^"]*)">${label}</a>`).exec(text)?.[1]?.replaceAll("&amp;", "&");
-}
-
-function postFrom(visit: Visit, from: string, path: string, form: Record<string, string>) {
-  const headers = { origin: "http://localhost", referer: new URL(from, "http://localhost").href };
-  return visit.get(path, { method: "POST", headers, body: new URLSearchParams(form) });
+  return new RegExp(`href="([^"]*)"[^>]*>${label}</a>`).exec(text)?.[1]?.replaceAll("&amp;", "&");
 }
 
 /** Fails the job "album" and its `partCount` parts. */
@@ -45,24 +40,11 @@ async function failFamily(partCount: number): Promise<Visit> {
   return visit;
 }
 
-test("'Cancel' and 'Back' return to the list's tab, filter and order, also from a trial", async () => {
-  const visit = new Visit();
-  await visit.fail(12);
-  const list = "/messages?queue=orders&dead=true&where=data.shop%3A7&newest=true";
-  const plan = await postFrom(visit, list, `${PLAN}&where=data.shop:7`, REDRIVE);
-  assert.equal(hrefOf("Cancel", plan), list);
-
-  const trialForm = { ...REDRIVE, trial: "true" };
-  const trial = await postFrom(visit, plan.path, linkTo("plan", plan), trialForm);
-  await visit.apply(trial);
-  assert.equal(hrefOf("Back to the dead letters", await visit.get(trial.path)), list);
-});
-
-test("without a referring list, 'Cancel' keeps the plan's own filter", async () => {
+test("without a list to return to, 'Cancel' keeps the plan's own filter", async () => {
   const visit = new Visit();
   await visit.fail(1);
   const plan = await visit.post(`${PLAN}&where=data.shop:7`, { action: "drop" });
-  assert.equal(hrefOf("Cancel", plan), "/causes?queue=orders&where=data.shop%3A7");
+  assert.equal(hrefOf("Cancel", plan), "/causes?queue=orders&where=data.shop%3A7#results");
 });
 
 test("a plan whose messages have already left reports that none remain", async () => {

@@ -147,7 +147,7 @@ test("a running plan shows its progress without scripts, and reports its count w
   // At one message a second, the redrive is still running when the test stops it.
   const progress = await visit.post(linkTo("apply", plan), { rate: "1" });
   assert.match(progress.text, /<noscript>\s*<meta http-equiv="refresh"/);
-  assert.equal(linkTo("job", await visit.get("/")), plan.path);
+  assert.equal(linkTo("job", await visit.get("/")), `${plan.path}&from=%2F`);
   await eventually(async () =>
     assert.match(visibleText(await visit.get(plan.path)), / [1-9]\d* of 300/)
   );

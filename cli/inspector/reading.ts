@@ -7,12 +7,7 @@
  * all pages share.
  *
  * Some brokers cannot peek. Browsing them means receiving messages and requeuing them, with side
- * effects that `site.receiveWarning` describes. A GET must not cause those, so `browseWithConsent`
- * takes three steps there:
- *
- * 1. A GET shows the warning and a button.
- * 2. The button's POST browses once, caches the HTML, and redirects.
- * 3. The GET that follows shows the cached HTML, and so does each refresh.
+ * effects that `site.receiveWarning` describes. `Consents` asks the user first.
  *
  * @module
  */
@@ -38,13 +33,14 @@ import { HTTPException } from "hono/http-exception";
 import { parseLabel } from "../text/label.ts";
 import { redact } from "../text/secrets.ts";
 import { unseenText, unsureText } from "../text/words.ts";
+import { Consents } from "./consent.ts";
 import { withWarningListener } from "./filter_warnings.ts";
 import { listNewest } from "./newest.ts";
 import type { MessageLocation, Site } from "./site.ts";
 import { searchQueuesForId, tryWithin } from "./tracing.ts";
 import { filterProblem } from "./views/error.ts";
 import type { Html } from "./views/format.ts";
-import { browseConsentPrompt, cachedBrowseResult, warningList } from "./views/layout.ts";
+import { warningList } from "./views/layout.ts";
 import { messageDetails, messagePage } from "./views/message.ts";
 import { overviewPage } from "./views/overview.ts";
 import {
@@ -67,6 +63,7 @@ const TRACE_TIMEOUT_MS = 2_000;
 /** Adds the read-only routes. */
 export function addReadRoutes(app: Hono, site: Site): void {
   const getAndPost = ["GET", "POST"];
+  const consents = new Consents(site);
 
   app.get("/", async (c) => {
     const overview = await site.allStats();
@@ -134,6 +131,7 @@ export function addReadRoutes(app: Hono, site: Site): void {
     return await browseWithConsent(
       c,
       site,
+      consents,
       place,
       (content) => queuePage(site, view, content),
       async (browseOptions, warn) => {
@@ -167,6 +165,7 @@ export function addReadRoutes(app: Hono, site: Site): void {
     return await browseWithConsent(
       c,
       site,
+      consents,
       place,
       toPage,
       async (browseOptions) => {
@@ -262,6 +261,7 @@ export async function findWithoutReceiving(
 async function browseWithConsent(
   c: Context,
   site: Site,
+  consents: Consents,
   place: MessageLocation,
   toPage: (content: Html) => Html,
   renderContent: (browseOptions: Look, warn: (text: string) => void) => Promise<Html>,
@@ -281,24 +281,7 @@ async function browseWithConsent(
     return html`${warningList(site, [...warnings])}${content}`;
   };
   if (receiveWarning === undefined) return c.html(toPage(await renderWithWarnings(false)));
-  const { look: cacheId = "", ...query } = c.req.query();
-  const route = c.req.path.slice(1);
-  const pageUrl = site.link(route, query);
-  if (c.req.method === "POST") {
-    await site.waitForOwnPlans(place);
-    const content = `${await renderWithWarnings(true)}`;
-    const newCacheId = crypto.randomUUID();
-    site.cachedPages.set(newCacheId, { of: pageUrl, atMs: site.now(), content });
-    const url = site.link(route, { ...query, look: newCacheId });
-    return c.redirect(route === "message" ? url : atResults(url), 303);
-  }
-  const cached = site.cachedPages.get(cacheId);
-  // `of` is the URL that the HTML was rendered for. `browseConsentPrompt` renders the warning and the button,
-  // and `cachedBrowseResult` shows cached content with its age and a button to browse again.
-  if (cached?.of !== pageUrl) return c.html(toPage(browseConsentPrompt(pageUrl, receiveWarning)));
-  return c.html(
-    toPage(cachedBrowseResult(site, pageUrl, receiveWarning, cached.atMs, raw(cached.content))),
-  );
+  return await consents.respond(c, place, receiveWarning, toPage, () => renderWithWarnings(true));
 }
 
 /** Renders one page of messages, starting after the cursor `after`. */

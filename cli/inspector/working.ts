@@ -10,6 +10,7 @@ import type { Context, Hono } from "hono";
 import { html } from "hono/html";
 import { HTTPException } from "hono/http-exception";
 import { readForm } from "./form.ts";
+import { cameFrom } from "./navigation.ts";
 import { beforeChange, duringChange } from "./outage.ts";
 import { isOutage, type Site } from "./site.ts";
 import { SPANS } from "./views/minute_chart.ts";
@@ -68,7 +69,7 @@ export function addWorkerRoutes(app: Hono, site: Site): void {
       );
       // Do not wait for the workers to confirm: the workers page shows each one's state live.
       await duringChange(describe(queue), plan.apply({ waitMs: 0 }));
-      return c.redirect(site.link("workers"), 303);
+      return c.redirect(cameFrom(site, c.req.raw) ?? site.link("workers"), 303);
     });
   }
 }

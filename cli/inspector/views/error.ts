@@ -11,6 +11,7 @@ import { html } from "hono/html";
 import { HTTPException } from "hono/http-exception";
 import type { ContentfulStatusCode } from "hono/utils/http-status";
 import { COMPANION_DOWN } from "../../text/search_words.ts";
+import { backLink } from "../navigation.ts";
 import { InterruptedChange, isCompanionOutage } from "../outage.ts";
 import { isOutage, type Site } from "../site.ts";
 import { displayText, errorText, type Html } from "./format.ts";
@@ -43,7 +44,7 @@ export function errorPage(site: Site, error: Error, method: string): Html {
   const shouldRetry = status === 503 && method !== "POST";
   const button = shouldRetry
     ? html`<a class="button primary" href="">Try again</a>`
-    : html`<a class="button" href="${site.link("")}">Back to the queues</a>`;
+    : backLink("back", site.link(""), "Back to the queues");
   // When a live update fails, the browser script finds the explanation by the id `cause`.
   const explanation = html`<span id="cause">${errorText(error, 2_000)}</span>`;
   const content = html`

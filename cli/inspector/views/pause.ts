@@ -6,9 +6,11 @@
 
 import type { PausePlan } from "@bq/core/operations";
 import { html } from "hono/html";
+import { countedWorkers } from "../../text/words.ts";
 import { HAS_FIELDS } from "../form.ts";
+import { cancelLink } from "../navigation.ts";
 import type { Query, Site } from "../site.ts";
-import { countWithNoun, displayText, type Html } from "./format.ts";
+import { displayText, type Html } from "./format.ts";
 import { formatLocation, layout, warningList } from "./layout.ts";
 
 const VERB_AND_EFFECT = {
@@ -44,16 +46,13 @@ export function pausePage(site: Site, plan: PausePlan): Html {
     </div>
     ${warningList(site, warnings)}
     <form class="card editor" method="post" action="${formUrl}">
-      <p>${effect} The change will reach ${countWithNoun(
-        workers.length,
-        "worker",
-      )} within a few seconds.</p>
+      <p>${effect} The change will reach ${countedWorkers(workers)} within a few seconds.</p>
       <p>On ${formatLocation(site, location)}</p>
       <ul class="quiet">${workerItems}</ul>
       ${action === "pause" && reasonField}
       <div class="actions">
         <button class="button primary">${verb} now</button>
-        <a class="button" href="${site.link("workers")}">Cancel</a>
+        ${cancelLink(site.link("workers"))}
       </div>
     </form>
   `;

@@ -106,7 +106,7 @@ export function queuePage(
     ${hasCompanion(site.bq) && activity(site, row, view.minutes)}
     <div id="timers" data-live>${timerNotice(site, row)}</div>
     <nav class="tabs" id="${RESULTS_ID}" aria-label="Views of this queue">
-      ${tabLink("Messages", site.link("messages", { queue, where }), !dead && !timers)}
+      ${tabLink("Messages", atResults(site.link("messages", { queue, where })), !dead && !timers)}
       ${tabLink("Causes", site.link("causes", { queue, where }), tab === "causes")}
       ${tabLink(
         "Dead letters",
@@ -246,7 +246,7 @@ export function causeList(
   if (groups.length === 0) return emptyList(site, { place, where, row });
   const items = groups.slice(0, MAX_CAUSES).map((group) => {
     const { filter } = group;
-    const href = atResults(site.link("messages", { ...place, where: filter }));
+    const href = site.link("messages", { ...place, where: filter });
     // A `problem` means that the body is not a valid envelope, so only Drop is offered.
     const buttonStyle = { primary: false, mendable: group.sample.problem === null };
     const nestedCauses = group.causes?.map((cause) =>
@@ -421,7 +421,7 @@ export function messageList(
   if (rows.length === 0 && isFirstPage) return emptyList(site, { place, where, row });
   const pageLink = (name: string, after?: string, isNewestFirst = newest): Html => {
     const href = site.link("messages", { ...place, where, newest: isNewestFirst, after });
-    return html`<a class="button" href="${atResults(href)}">${name}</a>`;
+    return html`<a class="button" href="${href}">${name}</a>`;
   };
   const sortLink = place.timers
     ? undefined

@@ -307,8 +307,9 @@ export class Site {
 
   /** Adds a point to the queue's depth chart, at most once per second. */
   #recordDepth(row: QueueStats): void {
-    if (!isCountComplete(row, "ready")) return;
     const { queue, ready } = row;
+    // A chart ends with "now", so its last point must not stand in for an unknown count.
+    if (!isCountComplete(row, "ready")) return this.#depthHistory.delete(queue);
     const atMs = this.now();
     const depths = this.depthsOf(queue).filter((point) => atMs - point.atMs < CHART_SPAN_MS);
     if (atMs - (depths.at(-1)?.atMs ?? 0) < 1_000) return;

@@ -130,6 +130,7 @@ a.title:hover { color: var(--accent); text-decoration: underline; }
   .compact .tile dt { font-size: 0.75rem; white-space: nowrap; }
   .compact .tile dt::before { content: none; }
   .compact .tile dd { font-size: 1.125rem; }
+  .compact .tile.unknown dd { font-size: 0.8125rem; line-height: 2; white-space: nowrap; }
   .compact .tile .chart, .chart { height: 24px; }
   .rows thead { display: none; }
   .rows, .rows tbody { display: block; }

@@ -87,10 +87,11 @@ export function tiles(
   const tile = (name: string, key: CountKey): Html => {
     const counts = rows.map((row) => countOrNull(row, key)).filter((value) => value !== null);
     const sum = counts.length === 0 && rows.length > 0 ? null : counts.reduce((a, b) => a + b, 0);
+    const total = formatTotal(rows, key, sum, partial.includes(key));
     return html`
-      <div class="tile ${key} ${sum ? "some" : ""}">
+      <div class="tile ${key} ${sum ? "some" : total === "unknown" && "unknown"}">
         <dt>${name}</dt>
-        <dd>${formatTotal(rows, key, sum, partial.includes(key))}</dd>
+        <dd>${total}</dd>
       </div>
     `;
   };

@@ -12,8 +12,8 @@ const MAX_INPUT_LENGTH = 600;
 const MAX_CAUSE_LENGTH = 200;
 
 const EMAIL = /[\w.+-]{1,64}@[\w-]+(?:\.[\w-]+)+/g;
-/** A URL's `user:password@`. With a host after it, it would pass for an email address. */
-const URL_LOGIN = /:\/\/[^\s/]*@(?!\S*@)/g;
+/** A URL's login, if its password and a host with a dot would pass for an email address. */
+const URL_LOGIN = /(:\/\/(?:[^\s/:@]*:)?)[^\s/]*@(?=[\w-]+\.[\w-])(?!\S*@)/g;
 const UUID = /[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}/gi;
 /** A word that contains a digit. It spans punctuation before digits, as in `1.5` or `09:30`. */
 const WORD_WITH_DIGIT = /\b[A-Za-z_]*\d\w*(?:[.:,-]\d\w*)*/g;
@@ -33,7 +33,7 @@ const KEPT_TEXT = new RegExp(
       /^[45]\d\d(?=$|: | -)/,
       /\bSQLSTATE\W{0,3}[\dA-Z]{5}\b|\bORA-\d{5}\b|\bError \d{4}(?= \(|:)/,
       /\b(?:UTF-(?:8|16|32)(?:[BL]E)?|(?:SHA|AES)-(?:1|128|256|384|512)|ISO-8859-\d\d?)\b/,
-      /(?<=:\/\/\*{3}@)[\w.-]+/,
+      /(?<=:\/\/[^\s/]*@)(?!\S*@)[\w.-]+/,
     ].map(({ source }) => source).join("|")
   })`,
   "i",
@@ -47,7 +47,7 @@ const QUERY_PARAMS_START = /\nparams: /;
 
 /**
  * Replaces numbers with `<n>`, ids with `<id>` and email addresses with `<email>`, and joins the
- * lines. Status codes are kept. Stack frames, query parameters and logins are removed.
+ * lines. Status codes are kept. Stack frames and query parameters are removed.
  */
 export function foldError(error: string): string {
   const withoutParams = error.slice(0, MAX_INPUT_LENGTH).split(QUERY_PARAMS_START, 1)[0]!;
@@ -55,7 +55,7 @@ export function foldError(error: string): string {
 }
 
 function maskVariableParts(text: string): string {
-  if (text.includes("@")) text = text.replace(URL_LOGIN, "://***@").replace(EMAIL, "<email>");
+  if (text.includes("@")) text = text.replace(URL_LOGIN, "$1***@").replace(EMAIL, "<email>");
   if (text.includes("-")) text = text.replace(UUID, "<id>");
   // The pattern has one capturing group, so `split` puts the kept text at the odd indexes.
   const parts = text.split(KEPT_TEXT).map((part, index) =>

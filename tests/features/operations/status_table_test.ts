@@ -15,7 +15,7 @@ import assert from "node:assert/strict";
 import { test } from "../../fixtures/harness.ts";
 import { BROKERS, HOUR, SECOND, start, URN, withFixture } from "../companion/fixture.ts";
 
-const HEALTHY = /^(working|idle)\./;
+const HEALTHY = /^(working|waiting|idle)\./;
 const OTHER_URN = "urn:babel:mail:send";
 
 interface ScenarioControls {

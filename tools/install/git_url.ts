@@ -16,8 +16,8 @@ import { checkNestjsFromGitUrl } from "./nestjs.ts";
 import { CLIENTS, HANDLED_OUTPUT } from "./programs.ts";
 import { Project, type Setup } from "./project.ts";
 
-/** Bun installs the whole repository, half of which is tests, so this budget grows with them. */
-const MAX_MEGABYTES = 31;
+/** Bun installs the whole repository. Its tests do not count, so that adding one cannot fail this. */
+const MAX_MEGABYTES = 18;
 
 /** Runs the checks against the local git repository at the path `repository`. */
 export async function checkGitUrl(
@@ -29,7 +29,8 @@ export async function checkGitUrl(
   for (const [installer, platform] of [["npm", "node22"], ["bun", "bun"]] as const) {
     const project = new Project(setup, `git-${installer}`, "@bq/core/");
     await project.add(installer, [url]);
-    const megabytes = await project.measureMegabytes("node_modules");
+    const megabytes = await project.measureMegabytes("node_modules") -
+      (installer === "bun" ? await project.measureMegabytes("node_modules/@bq/core/tests") : 0);
     // The negation also catches `NaN`, which means that the size could not be measured.
     if (!(megabytes < MAX_MEGABYTES)) {
       project.addProblem(`${megabytes} MB, limit ${MAX_MEGABYTES} MB`);

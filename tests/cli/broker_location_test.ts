@@ -215,14 +215,14 @@ test("with the wrong Redis layout, commands name the right one, and redrive noth
   }
 }, { ignore });
 
-test("with a companion, an import plan warns if no worker consumes its target", async () => {
+test("with a companion, an import plan says that no worker reports on its target", async () => {
   const { url } = broker();
   const queue = `q-${crypto.randomUUID()}`;
   const env = { BQ_URL: url, BQ_COMPANION: url };
   assertExitCode(await runBq(["publish", ORDER, "{}", "-q", queue], { env }));
   const { stdout: stdin } = assertExitCode(await runBq(["export", queue], { env }));
   const { stderr } = assertExitCode(await runBq(["import", "-", "--dry-run"], { env, stdin }));
-  assert.match(stderr, new RegExp(`warning: No running worker was found on '${queue}'`));
+  assert.match(stderr, /no worker is reporting to the companion/);
 }, { ignore });
 
 test("stats on an empty Redis database names the databases that have keys", async () => {

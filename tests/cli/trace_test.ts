@@ -300,7 +300,7 @@ test("a trial's report counts messages as waiting, dead-lettered again or gone",
 
 test("if browsing receives messages, a trial reports them as unknown instead of gone", async () => {
   const readReport = await startTrial(new Visit({}, browsingByReceiving()));
-  assert.match(await readReport(), /5 unknown/);
+  assert.match(await readReport(), /outcomes cannot be seen here.* only by receiving them/);
 });
 
 crewTest("trace hides a password in a job's error, except with --reveal", async (crew) => {

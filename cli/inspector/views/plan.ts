@@ -299,6 +299,17 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string): Html {
     <p class="notice bad"><span>Dropped messages cannot be restored.</span>${exportLink}</p>
   `;
   const sampleTitle = plan.sample.length < plan.count ? "Sample" : "Affected messages";
+  const sampleCard = html`
+    <section class="card">
+      <div class="toolbar"><h2>${sampleTitle}</h2></div>
+      ${messageTable(
+        place,
+        plan.sample.map((message) =>
+          messageRow(site, { ...place, queue: workQueueOf(site, tracked, message) }, message)
+        ),
+      )}
+    </section>
+  `;
   const rateField = html`
     <label
       class="rate">At most <input name="rate" type="number" min="1" placeholder="any"> per second</label>
@@ -311,9 +322,10 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string): Html {
   const hasRateField = plan.count > 1;
   // The button always submits the rate field, whereas a bare POST to the form's URL sets no rate.
   const submitUrl = site.link("apply", { id, ...hasRateField && HAS_FIELDS });
+  const applyLabel = scheduleName ? "Run now" : title;
   const applyForm = html`
     <form class="foot actions" method="post" action="${site.link("apply", { id })}">
-      <button class="button ${applyButtonClass}" formaction="${submitUrl}">${title}</button>
+      <button class="button ${applyButtonClass}" formaction="${submitUrl}">${applyLabel}</button>
       ${!offer?.mainButton && cancelLink}
       ${hasRateField && rateField}
     </form>
@@ -331,15 +343,7 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string): Html {
       ${offer?.mainButton && html`<div class="foot actions">${offer.mainButton}${cancelLink}</div>`}
       ${needsClearTextConsent(tracked) ? clearTextConsent(site, tracked, cancelLink) : applyForm}
     </section>
-    <section class="card">
-      <div class="toolbar"><h2>${sampleTitle}</h2></div>
-      ${messageTable(
-        place,
-        plan.sample.map((message) =>
-          messageRow(site, { ...place, queue: workQueueOf(site, tracked, message) }, message)
-        ),
-      )}
-    </section>
+    ${plan.sample.length > 0 && sampleCard}
   `;
 }
 
@@ -477,8 +481,8 @@ function fateList(site: Site, { id, queue }: TrackedPlan, fates: readonly Fate[]
         <h2>${title}</h2>
         ${checkLink}
       </div>
-      ${factList(rows)}
       ${unknownNote}
+      ${factList(rows)}
     </section>
   `;
 }

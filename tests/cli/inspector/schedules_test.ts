@@ -59,7 +59,10 @@ test("a manual run is the last run until the next tick, which keeps its time", a
   const plan = await visit.post(linkTo("plan", await visit.get("/")), { action: "now" });
   await visit.post(linkTo("apply", plan));
   await visit.report(plan);
-  assert.match(visibleText(await visit.get(TIMERS)), /every 60 s 2030-01-07 12:00:05 UTC in 55 s/);
+  assert.match(
+    visibleText(await visit.get(TIMERS)),
+    /every minute 2030-01-07 12:00:05 UTC in 55 s/,
+  );
 
   await clock.advance(56_000);
   const { lastAtMs, nextAtMs } = (await schedules())[0]!;

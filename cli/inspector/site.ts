@@ -233,7 +233,7 @@ export class Site {
   /** Counts one queue for its own page. Unlike `stats`, it includes RabbitMQ's delay queues. */
   async queueStats(queue: string): Promise<QueueWithStatus> {
     const row = (await this.stats([queue]))[0]!;
-    const shouldRecount = this.countsDelayQueues && row.limitation !== undefined &&
+    const shouldRecount = this.countsDelayQueues &&
       row.timers !== null && (row.timers ?? 0) <= MAX_RECOUNTED_TIMERS;
     return shouldRecount ? (await this.stats([queue], false))[0]! : row;
   }
@@ -294,7 +294,8 @@ export class Site {
       throw new BabelQueueError("connection", `Cannot count the queues: ${why}`);
     });
     const pendingRows = statuses(this.bq, { queues, cheap, signal });
-    const rows = await Promise.race([pendingRows, timeout]).finally(() => controller.abort());
+    const counted = await Promise.race([pendingRows, timeout]).finally(() => controller.abort());
+    const rows = cheap && this.countsDelayQueues ? counted.map(distrustIfMissing) : counted;
     // If every queue reports an outage, the broker is down, so fail instead of listing each error.
     const outages = rows.map(({ error }) => error).filter(isOutage);
     if (outages.length > 0 && outages.length === rows.length) throw outages[0];
@@ -315,6 +316,11 @@ export class Site {
     if (atMs - (depths.at(-1)?.atMs ?? 0) < 1_000) return;
     this.#depthHistory.set(queue, [...depths, { atMs, depth: ready }]);
   }
+}
+
+/** A cheap count on RabbitMQ rarely checks a missing queue again, so it may have messages by now. */
+function distrustIfMissing(row: QueueWithStatus): QueueWithStatus {
+  return row.missing ? { ...row, unknown: ["ready", "delayed", "inFlight"] } : row;
 }
 
 /** Returns true if the error means that the broker is unreachable or the client is closed. */

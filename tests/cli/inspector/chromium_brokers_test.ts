@@ -47,8 +47,7 @@ test(
 
         await page.keyboard.press("/");
         await page.keyboard.type("data.shop:7\n");
-        // Each filter receives the messages again, so it needs its own confirmation.
-        await page.getByRole("button", { name: "Browse now" }).click();
+        // The consent lasts for the visit, so the filter does not ask again.
         await page.getByRole("heading", { name: "2 dead letters" }).waitFor();
         await assertAccessible(page);
 

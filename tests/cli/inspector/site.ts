@@ -92,7 +92,7 @@ export class Visit {
   report(plan: Answer): Promise<string> {
     return eventually(async () => {
       const text = visibleText(await this.get(plan.path));
-      assert.match(text, /Back to the (dead letters|timers)/);
+      assert.match(text, /Back to the (dead letters|timers|schedules)/);
       return text;
     });
   }

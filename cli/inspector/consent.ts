@@ -25,6 +25,8 @@ import { browseConsentPrompt, cachedBrowseResult } from "./views/layout.ts";
 /** Identifies a visit. It grants no access, and means nothing to another inspector. */
 const VISIT_COOKIE = "bq_visit";
 
+const LASTS_FOR_VISIT = "After this, each tab, filter and page browses this queue without asking.";
+
 const MAX_CONSENTS = 1_000;
 
 /** The consents that one inspector's visitors have given. */
@@ -62,14 +64,21 @@ export class Consents {
         const content = raw(cached.content);
         return c.html(toPage(cachedBrowseResult(site, pageUrl, sideEffects, cached.atMs, content)));
       }
-      if (!this.#covers(c, queue)) return c.html(toPage(browseConsentPrompt(pageUrl, sideEffects)));
+      if (!this.#covers(c, queue)) {
+        const text = this.#lastsForVisit ? `${sideEffects} ${LASTS_FOR_VISIT}` : sideEffects;
+        return c.html(toPage(browseConsentPrompt(pageUrl, text)));
+      }
     }
     await site.waitForOwnPlans(place);
     const content = `${await browse()}`;
-    this.#record(c, queue);
+    if (this.#lastsForVisit) this.#record(c, queue);
     const look = crypto.randomUUID();
     site.cachedPages.set(look, { of: pageUrl, atMs: site.now(), content });
     return c.redirect(site.link(route, { ...query, look }), 303);
+  }
+
+  get #lastsForVisit(): boolean {
+    return !this.#site.bq.transport.capabilities.peek;
   }
 
   #covers(c: Context, queue: string): boolean {
@@ -77,7 +86,6 @@ export class Consents {
   }
 
   #record(c: Context, queue: string): void {
-    if (this.#site.bq.transport.capabilities.peek) return;
     const visit = visitOf(c) ?? crypto.randomUUID();
     this.#given.set(`${visit} ${queue}`, true);
     const path = this.#site.base || "/";

@@ -173,7 +173,10 @@ jobTest(
       visibleText(page),
       /1 failed part, 2 unfinished .* Error: no stock Find its dead letter/,
     );
-    assert.match(linksTo("messages", page).at(-1)!, /queue=orders&dead=true&where=id%3D[\w-]{36}$/);
+    assert.match(
+      linksTo("messages", page).at(-1)!,
+      /queue=orders&dead=true&where=id%3D[\w-]{36}#results$/,
+    );
     assert.match(visibleText(await visit.get(linkTo("trace", page))), /Job report waiting/);
 
     // Following the link changes nothing. Only the POST cancels the job.

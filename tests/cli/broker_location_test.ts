@@ -221,8 +221,8 @@ test("with a companion, an import plan says that no worker reports on its target
   const env = { BQ_URL: url, BQ_COMPANION: url };
   assertExitCode(await runBq(["publish", ORDER, "{}", "-q", queue], { env }));
   const { stdout: stdin } = assertExitCode(await runBq(["export", queue], { env }));
-  const { stderr } = assertExitCode(await runBq(["import", "-", "--dry-run"], { env, stdin }));
-  assert.match(stderr, /no worker is reporting to the companion/);
+  const { stdout } = assertExitCode(await runBq(["import", "-", "--dry-run"], { env, stdin }));
+  assert.match(stdout, /no worker is reporting to the companion/);
 }, { ignore });
 
 test("stats on an empty Redis database names the databases that have keys", async () => {

@@ -260,7 +260,7 @@ test("a plan shows its target queue's status, and warns if the queue is paused",
     await crew.client().publish(ORDER, {}, { queue: "old.dlq" });
     await crew.timer(1);
     const redrive = "dlq redrive old.dlq --to orders --dry-run";
-    assert.match(assertExitCode(await crew.bq(redrive)).stdout, /Status of 'orders': idle/);
+    assert.match(assertExitCode(await crew.bq(redrive)).stdout, /Status of 'orders': waiting/);
 
     await (await planPause(visit.bq, "orders", { reason: "migration" })).apply({ waitMs: 0 });
     for (const line of [redrive, "timers now orders --dry-run"]) {

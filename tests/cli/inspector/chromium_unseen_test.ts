@@ -34,10 +34,10 @@ test("on RabbitMQ, a queue whose retries are waiting is not idle", async () => {
       attempts++;
       throw new Error("no stock");
     });
+    await worker.publishMany(Array.from({ length: 50 }, () => ({ message: URN, data: {} })));
     await inChromium(bq, async (open) => {
       const page = await open();
       const home = page.url();
-      await worker.publishMany(Array.from({ length: 50 }, () => ({ message: URN, data: {} })));
       // Each message fails twice, and then waits for the second default retry: about 30 s.
       const run = worker.run({ concurrency: 10 });
       await eventually(() => assert.equal(attempts, 100));
@@ -52,6 +52,7 @@ test("on RabbitMQ, a queue whose retries are waiting is not idle", async () => {
       );
       await page.goto(home);
       assert.match(await page.locator(".tile.delayed").innerText(), /unknown/);
+      assert.match(await page.locator("#queues").innerText(), /nothing ready/);
       assert.doesNotMatch(await page.locator("main").innerText(), /idle/);
       await assertAccessible(page);
     });

@@ -62,7 +62,7 @@ test(
       eventually(async () => assert.match(visibleText(await visit.get("/")), text));
     try {
       await createThreeDeadLetters(visit);
-      await waitForOverview(/Ready 0 .* Dead letters 3 .*cannot list this broker's queues/);
+      await waitForOverview(/Ready unknown .* Dead letters ≥ 3 .*cannot list this broker's queues/);
       assert.match(
         visibleText(await visit.get(DEAD_LETTER_QUEUE)),
         /browsing requires receiving the messages/,
@@ -75,7 +75,7 @@ test(
         action: "redrive",
       });
       assert.match(await visit.apply(plan), /1 of 1 redriven/);
-      await waitForOverview(/Ready 1 .* Dead letters 2 /);
+      await waitForOverview(/Ready ≥ 1 .* Dead letters ≥ 2 /);
     } finally {
       await visit.bq.close();
       await broker.stop();

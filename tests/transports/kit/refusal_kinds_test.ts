@@ -1,4 +1,9 @@
-/** Tests how the kind of a refusal is read from an error and its causes. */
+/**
+ * Tests how the kind of a refusal is read from an error and its causes.
+ *
+ * @module
+ * @level unit
+ */
 
 import assert from "node:assert/strict";
 import { markRefusal, refusalOf, SettleWriteError } from "@bq/core/transport";

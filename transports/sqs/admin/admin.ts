@@ -13,7 +13,7 @@ import {
   refuseOption,
 } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
-import { connectionError, isDenied, isExistingQueue } from "../errors.ts";
+import { connectionError, isDenied } from "../errors.ts";
 import { fifoAttributesOf } from "../publishing/fifo.ts";
 import { OPTION_CHECKS, type ResolvedOptions } from "../options.ts";
 import { MAX_RETENTION_SECONDS, sqsPolicy } from "../policy.ts";
@@ -115,15 +115,14 @@ export async function createQueues(
     createQueue(connection, queue, { ...fifoAttributesOf(queue, transportOptions), ...extra });
   for (const queue of queues) {
     const deadLetterQueue = sqsPolicy().deadLetterQueue(queue);
-    await create(deadLetterQueue, { MessageRetentionPeriod: String(MAX_RETENTION_SECONDS) })
-      .catch((error) => {
-        if (!isExistingQueue(error.cause)) throw error;
-        // An existing queue keeps its retention, but its other attributes must still match.
-        return create(deadLetterQueue, {});
-      });
-    const [deadLetterTargetArn] = await readAttributes(connection, "inspect", deadLetterQueue, [
-      "QueueArn",
-    ]);
+    const readArn = async (): Promise<string | undefined> =>
+      (await readAttributes(connection, "inspect", deadLetterQueue, ["QueueArn"]))[0];
+    // If this fails for another reason than a missing queue, so will the calls below.
+    const existingArn = await readArn().catch(() => undefined);
+    // An existing queue keeps its retention, but its other attributes must still match.
+    const retention = { MessageRetentionPeriod: String(MAX_RETENTION_SECONDS) };
+    await create(deadLetterQueue, existingArn ? {} : retention);
+    const deadLetterTargetArn = existingArn ?? await readArn();
     await create(queue, {
       VisibilityTimeout: String(Math.ceil(visibilityTimeoutMs / 1_000)),
       RedrivePolicy: JSON.stringify({ deadLetterTargetArn, maxReceiveCount }),

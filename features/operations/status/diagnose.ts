@@ -202,7 +202,9 @@ function checkQueue(stats: QueueWithStatus, canSeeWorkers: boolean): Finding[] {
   }
   // Without worker reports, a queue can be declared healthy only if it is known to be empty.
   const mayHaveMessages = stats.delayed > 0 || stats.unknown !== undefined;
-  if (status.state === "unknown" || (!canSeeWorkers && mayHaveMessages)) {
+  // With them, it is enough that no message is ready or seen in flight.
+  const needsWorker = stats.ready + stats.inFlight > 0 || stats.unknown?.includes("ready");
+  if ((status.state === "unknown" && needsWorker) || (!canSeeWorkers && mayHaveMessages)) {
     return withUncheckedStatus(
       `Cannot check whether the workers on '${queue}' are running, hung or failing. Status: ` +
         message,

@@ -7,6 +7,8 @@
  */
 
 import { memory } from "@bq/core";
+import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
+import { diagnose } from "@bq/core/operations";
 import { ConnectionError, type QueueSize, type Transport } from "@bq/core/transport";
 import assert from "node:assert/strict";
 import { assertExitCode, valuesIn } from "../command.ts";
@@ -160,4 +162,16 @@ crewTest("bq workers mentions the delayed messages of a queue that has workers",
   await crew.timer(1);
   const { stdout } = await crew.bq("workers");
   assert.match(stdout, /^orders +waiting\. 1 message is waiting for a retry or a delay\. 1 worker/);
+});
+
+test("an empty queue with uncounted messages raises no problem or warning", async () => {
+  const companion = defineCompanion(new MemoryCompanionStore());
+  const visit = new Visit({}, brokerWith({ unknown: ["delayed", "inFlight"] }), { companion });
+  const { text: metrics } = await visit.get("/metrics");
+  assert.match(metrics, /^bq_inspector_status\{.*state="unknown"/m);
+  assert.doesNotMatch(metrics, /^bq_inspector_problem/m);
+  // The alert `QueueHasProblem` ignores an `unknown` queue that has an age.
+  assert.match(metrics, /^bq_inspector_age_seconds\{.*\} 0$/m);
+  const findings = await diagnose(visit.bq, { queues: ["orders"] });
+  assert.deepEqual(findings.filter(({ queue }) => queue).map(({ level }) => level), ["ok"]);
 });

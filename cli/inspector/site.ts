@@ -320,7 +320,16 @@ export class Site {
 
 /** A cheap count on RabbitMQ rarely checks a missing queue again, so it may have messages by now. */
 function distrustIfMissing(row: QueueWithStatus): QueueWithStatus {
-  return row.missing ? { ...row, unknown: ["ready", "delayed", "inFlight"] } : row;
+  if (!row.missing) return row;
+  const reason = "This queue did not exist at the last check, up to a minute ago.";
+  return {
+    ...row,
+    unknown: ["ready", "delayed", "inFlight"],
+    deadLetters: row.deadLetters || null,
+    status: row.status.state === "unknown" && !row.status.cure
+      ? { ...row.status, reason }
+      : row.status,
+  };
 }
 
 /** Returns true if the error means that the broker is unreachable or the client is closed. */

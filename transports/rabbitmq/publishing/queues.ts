@@ -282,6 +282,7 @@ export class Queues {
   ): Promise<{ readonly ready: number; readonly consumers: number | undefined } | undefined> {
     try {
       const state = await this.#withChannel((channel) => channel.checkQueue(queue));
+      this.#refusals.delete(queue);
       return { ready: state.messageCount, consumers: state.consumerCount };
     } catch (error) {
       if (isMissingQueue(error)) return undefined;

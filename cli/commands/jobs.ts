@@ -39,6 +39,7 @@ import {
   retryLine,
   SEARCH_CUT,
   SEARCH_SKIPS,
+  wasDropped,
 } from "../text/job_words.ts";
 import type { Column } from "../terminal/output.ts";
 import { maxOption } from "../terminal/selection.ts";
@@ -322,13 +323,15 @@ function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
   const nestedPart = [...failedParts, ...cancelledParts, ...otherParts].find(({ parts }) => parts);
   if (nestedPart) out.note(`To see a part's own parts: ${programName} jobs show ${nestedPart.id}`);
   // For each queue with a failed job or part, suggest a command that shows one of its dead letters.
-  const failures = [job, ...failedParts].filter(({ state, queue }) => state === "failed" && queue);
+  const failures = [job, ...failedParts]
+    .filter((job) => job.state === "failed" && job.queue && !wasDropped(job));
   for (const queue of new Set(failures.map(({ queue }) => queue!))) {
     const where = filterOf(failures.find((job) => job.queue === queue)!);
     const dlq = shellWord(bq.internals.deadLetterQueueOf(queue));
     out.note(`To see a dead letter: ${programName} dlq show ${dlq} --where ${shellFilter(where)}`);
   }
-  if (state === "failed") out.note(`To retry the job: ${retryLine(programName, job)}`);
+  if (wasDropped(job)) out.note("To run the job, publish it again. A drop leaves no dead letter.");
+  else if (state === "failed") out.note(`To retry the job: ${retryLine(programName, job)}`);
 }
 
 async function runCancel(session: Session, id: string, options: WriterOptions): Promise<void> {

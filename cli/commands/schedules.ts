@@ -19,6 +19,7 @@ import type { Column } from "../terminal/output.ts";
 import type { Session } from "../setup/session.ts";
 import { withCompanionHint } from "../text/companion_hint.ts";
 import { locationJson, locationLine } from "../steps/broker_location.ts";
+import { ruleText } from "../text/schedule_rule.ts";
 import { due, SCHEDULE_REMOVAL, utc } from "../text/words.ts";
 import {
   checkCanAsk,
@@ -39,7 +40,7 @@ export const SCHEDULE_COLUMNS: readonly Column<Schedule>[] = [
 
 const DETAIL_COLUMNS: readonly Column<Schedule>[] = [
   { title: "LAST", cell: ({ lastAtMs }) => due(lastAtMs), right: true, whole: true },
-  { title: "RULE", cell: ({ rule }) => rule ?? "-" },
+  { title: "RULE", cell: ({ rule }) => rule ? ruleText(rule) : "-" },
 ];
 
 /** Registers `schedules` and its subcommands. */

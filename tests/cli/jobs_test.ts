@@ -356,3 +356,11 @@ jobTest(
     });
   },
 );
+
+jobTest("jobs show suggests no retry or dead letter for a dropped job", async (crew, jobs) => {
+  await jobs.publish(ORDER, {}, { messageId: "later", delayMs: DAY_MS });
+  await (await planDropTimers(crew.client(), "orders")).apply();
+  const { stdout, stderr } = await crew.bq("jobs show later");
+  assert.match(stderr, /publish it again/);
+  assert.doesNotMatch(stdout + stderr, /jobs retry|dlq show/);
+});

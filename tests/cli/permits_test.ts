@@ -1,5 +1,6 @@
 /**
- * Tests that `bq workers` and the inspector show the permits of `concurrency.shared`.
+ * Tests that `bq workers` and the inspector show the permits of `concurrency.shared`, and that the
+ * commands explain a wait for a permit or for a higher queue.
  *
  * @module
  * @level short
@@ -9,7 +10,7 @@ import { memory } from "@bq/core";
 import assert from "node:assert/strict";
 import { eventually } from "../fixtures/harness.ts";
 import { assertExitCode, valuesIn } from "./command.ts";
-import { Crew } from "./crew.ts";
+import { Crew, crewTest } from "./crew.ts";
 import { test, visibleText, Visit } from "./inspector/site.ts";
 import { ORDER } from "./shop.ts";
 
@@ -46,13 +47,46 @@ test("workers shows who holds a permit and who waits, also as JSON", () =>
     ]);
   }));
 
+test("stats explains a wait for a shared cap, and suggests no fault", () =>
+  withFullCap(async (crew) => {
+    const { stdout } = assertExitCode(await crew.bq("stats orders"));
+    assert.match(stdout, /limited\. Waiting for .* all permits of a shared cap/);
+    assert.doesNotMatch(stdout, /stalled/i);
+  }));
+
+crewTest(
+  "stats and workers explain a wait for a higher queue, and suggest no fault",
+  async (crew) => {
+    const worker = crew.client("web-1", { stallAfterMs: 1_000 });
+    const producer = crew.client();
+    for (const queue of ["paid", "paid", "free"]) await producer.publish(ORDER, {}, { queue });
+    // Each message adds another, so the higher queue is never empty.
+    worker.handle(ORDER, async () => {
+      await producer.publish(ORDER, {}, { queue: "paid" });
+      await worker.internals.clock.sleep(20);
+    });
+    void worker.run({ priority: ["paid", "free"], concurrency: 1 });
+    for (const command of ["stats free", "workers free"]) {
+      await eventually(async () => {
+        const { stdout } = assertExitCode(await crew.bq(command));
+        assert.match(stdout, /limited\. Waiting for .* queues with a higher priority/);
+        assert.doesNotMatch(stdout, /stalled/i);
+      });
+    }
+    await worker.close();
+  },
+);
+
 test("the inspector shows who holds a permit and who waits, without a warning", () => {
   let visit: Visit | undefined;
   return withFullCap(async (crew) => {
     visit ??= new Visit({}, memory(), { companion: crew.companion("inspector") });
     const page = await visit.get("/workers");
     assert.match(visibleText(page), /web-1 .* working permits: 1 running, 0 waiting/);
-    assert.match(visibleText(page), /web-2 .* limited permits: 0 running, 1 waiting/);
+    assert.match(
+      visibleText(page),
+      /web-2 .* limited waiting for a permit of a shared cap permits: 0 running, 1 waiting/,
+    );
     assert.match(page.text, /class="chip ready">limited</);
   });
 });

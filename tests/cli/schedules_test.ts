@@ -213,7 +213,7 @@ crewTest(
     }]);
     assert.match(
       assertExitCode(await crew.bq("schedules list orders")).stdout,
-      /sync .* ago +every 60 s/,
+      /sync .* ago +every minute/,
     );
 
     assertExitCode(await crew.bq("schedules remove sync -y"));

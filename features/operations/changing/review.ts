@@ -24,7 +24,7 @@ import { MAX_SURVEYED, Survey, whyEmpty } from "../status/survey.ts";
 /** The fields of a plan that a review provides. */
 export type Reviewed = Pick<
   Plan,
-  "location" | "warnings" | "noWorkerWarnings" | "consumers" | "statuses" | "groups"
+  "location" | "warnings" | "consumers" | "statuses" | "groups"
 >;
 
 /** The queue that a message was published to (`homeQueue`), its group tag and its broker id. */
@@ -47,7 +47,6 @@ export class Review {
   readonly #bq: BabelQueue;
   readonly #options: ReviewOptions;
   readonly #consumerGroups: ReaderGroups | undefined;
-  readonly #noWorkerWarnings: string[] = [];
   /** For each target, the groups that will read the messages. `undefined` means every group. */
   readonly #groupsByTarget: Map<string, Set<string | undefined>> = new Map();
   /** The queues that the moved messages were originally published to. */
@@ -177,7 +176,6 @@ export class Review {
     return {
       location: firstQueue === undefined ? locationOf(bq) : await locate(bq, firstQueue),
       warnings: [...new Set(warnings)],
-      noWorkerWarnings: this.#noWorkerWarnings,
       consumers: Object.fromEntries(consumersByTarget),
       statuses: Object.fromEntries(queueStatuses.map(({ queue, status }) => [queue, status])),
       groups: Object.fromEntries(this.#countByGroup),
@@ -208,7 +206,6 @@ export class Review {
         : ` If that ${noun} no longer exists, these messages will never be handled, because they ` +
           `are addressed only to that ${noun}. In that case, send them to every group instead.`;
       warnings.push(`No running worker was found on '${target}'${groupText}.${hint}`);
-      this.#noWorkerWarnings.push(warnings.at(-1)!);
     }
     return total;
   }

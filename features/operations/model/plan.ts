@@ -38,8 +38,6 @@ export interface Plan {
   readonly skipped: Readonly<Record<string, number>>;
   /** Number of planned messages, by target queue. */
   readonly targets: Readonly<Record<string, number>>;
-  /** The entries of `warnings` that report a target without a worker. */
-  readonly noWorkerWarnings?: readonly string[];
   /** The broker that the plan acts on. */
   readonly location: Location;
   /**

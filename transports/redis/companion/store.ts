@@ -323,10 +323,9 @@ export abstract class ScriptStore implements CompanionStore {
     const fields = timers.map((timer) => [
       timer.id.toWellFormed(),
       queueNumberOf(timer),
-      encodeHead(timer),
       timer["~wasSent"] === true,
     ]);
-    const args = [newDueAt, JSON.stringify(fields)];
+    const args = [newDueAt, JSON.stringify(fields), timers.map(encodeHead).join("")];
     await this.run(this.#buildTimerCall(scripts.SETTLE, queues, args), signal);
   }
 

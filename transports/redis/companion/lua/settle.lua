@@ -1,7 +1,9 @@
 -- Removes or postpones timers, except those whose version has changed.
--- ARGV    after those of parts/lines.lua: the new due time or '' to remove, then a JSON array. For
---         each timer, it has [id, 1-based number of its queue, its record's first line (queue and
---         version), whether its message was sent].
+-- ARGV    after those of parts/lines.lua:
+--         - the new due time, or '' to remove
+--         - a JSON array with [id, 1-based number of its queue, whether its message was sent] for
+--           each timer
+--         - the first line (queue and version) of each timer's record, one after another
 
 --@include parts/lines.lua
 
@@ -11,8 +13,9 @@ if due ~= '' then
   -- So start with a write that changes nothing.
   redis.pcall('SREM', claimed, '')
 end
+local next_head = string.gmatch(ARGV[first + 2], '[^\n]*\n')
 for _, timer in ipairs(cjson.decode(ARGV[first + 1])) do
-  local id, line, head, was_sent = timer[1], KEYS[3 + timer[2]], timer[3], timer[4]
+  local id, line, head, was_sent = timer[1], KEYS[3 + timer[2]], next_head(), timer[3]
   local record = redis.call('HGET', timers, id)
   if record and string.sub(record, 1, #head) == head then
     if due == '' then

@@ -26,6 +26,11 @@ test("every Redis that a page starts has an append-only file", () => {
   assert.deepEqual(starts.filter((line) => !line.includes("--appendonly yes")), []);
 });
 
+test("every container that a page starts publishes its ports only on loopback", () => {
+  const starts = pages.flatMap((page) => read(page).match(/docker run .*/g) ?? []);
+  assert.deepEqual(starts.filter((line) => / -p (?!127\.0\.0\.1:)/.test(line)), []);
+});
+
 test("docs/README.md links every page", () => {
   const index = read("docs/README.md");
   const names = pages.flatMap((page) => /^docs\/(?!README|contract\/)(.+)$/.exec(page)?.[1] ?? []);

@@ -58,7 +58,7 @@ export async function checkCli(setup: Setup, tarballs: readonly string[]): Promi
     "stats",
     "--url=amqp://127.0.0.1:1",
   ]);
-  if (stats.code !== 1 || !stats.output.includes("'npm install @bq/rabbitmq'")) {
+  if (stats.code !== 1 || !stats.output.includes("docs/getting-started/install.md")) {
     project.addProblem(`without @bq/rabbitmq: exit code ${stats.code}\n${stats.output}`);
   }
 

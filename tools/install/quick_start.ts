@@ -68,7 +68,7 @@ async function runSteps(blocks: readonly string[], initialTerminal: Terminal): P
   const fixedHandler = failingCode.replace(/^ *(throw|await bq\.publish).*\n/gm, "");
   await runProgramWith(fixedHandler, "payment 1042, attempt 1", async () => {
     // The program needs a moment to start and report its status, so repeat only `bq workers`.
-    const listWorkers = redrive.replace(/^bq dlq .*\n/gm, "");
+    const listWorkers = redrive.replace(/^deno task bq dlq .*\n/gm, "");
     const deadline = Date.now() + TIMEOUT_MS;
     while (!/ working /.test(await runScript(listWorkers, terminal))) {
       assert.ok(Date.now() < deadline, "'bq workers' does not list the program");

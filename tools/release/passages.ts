@@ -22,6 +22,9 @@ export const PUBLISHED_NOTICE = "The packages are on JSR.";
 
 const INSTALL_PAGE = "docs/getting-started/install.md";
 
+/** The `deno.json` that lets the quick start run `deno task bq`. */
+const CLI_TASK_CONFIG = '{ "tasks": { "bq": "deno run -A jsr:@bq/cli/bin" } }';
+
 function shellBlock(...lines: string[]): string {
   return ["```sh", ...lines, "```"].join("\n");
 }
@@ -54,16 +57,21 @@ export const PASSAGES: readonly Passage[] = [
       shellBlock(
         "mkdir orders",
         "cd orders",
+        `echo '${CLI_TASK_CONFIG}' > deno.json`,
         "deno add jsr:@bq/core jsr:@bq/redis",
       ),
     ],
   },
-  // Once step 1 installs from JSR, only step 4 needs separate instructions for PowerShell.
-  { path: "README.md", pattern: /steps 1 and 4 have/, paragraphs: ["step 4 has"] },
   {
     path: INSTALL_PAGE,
-    pattern: /step 1 of the \[quick start[^]*?^Step 4/m,
-    paragraphs: ["step 4 of the [quick start](../../README.md#quick-start)"],
+    pattern: /^\$clone = [^]*?^"@$/m,
+    paragraphs: [
+      [
+        "mkdir orders; cd orders",
+        `New-Item deno.json -Value '${CLI_TASK_CONFIG}'`,
+        "deno add jsr:@bq/core jsr:@bq/redis",
+      ].join("\n"),
+    ],
   },
   {
     path: "docs/getting-started/tutorial.md",

@@ -24,7 +24,7 @@ const DYNAMIC_REQUIRE_PATTERN = /^Dynamic require of /;
  * @param version The version to suggest in the install command, such as `6.0`.
  * @returns The package's exports.
  * @throws {ConnectionError} with `fatal` set. If the package is missing, the message has the
- *   commands that install it.
+ *   commands that install it, or for a package of this library, names the install page.
  * @internal Exported for the packages of this library.
  */
 export async function importClient<Module>(
@@ -70,6 +70,10 @@ function exposeCommonJsExports<Module>(module: Module): Module {
 
 function explainFailure(error: unknown, name: string, specifier: string): string {
   if (isPackageMissing(error, name)) {
+    // This library's packages are not on npm, so an npm command could install a stranger's code.
+    if (name.startsWith("@bq/")) {
+      return "the package is not installed; see docs/getting-started/install.md";
+    }
     return `the package is not installed; add it with 'deno add npm:${specifier}', ` +
       `'bun add ${specifier}' or 'npm install ${specifier}'`;
   }

@@ -38,6 +38,17 @@ test("a package that is not installed causes a fatal error that lists the instal
   );
 });
 
+test("a missing package of this library points to the install page instead of npm", async () => {
+  const name = "@bq/rabbitmq";
+  const cause = new Error(`Cannot find package '${name}' imported from somewhere`);
+  const error = await assertImportFails(name, () => Promise.reject(cause));
+  assert.equal(
+    error.message,
+    `Cannot load the client '${name}': the package is not installed; see ` +
+      "docs/getting-started/install.md",
+  );
+});
+
 test("a package that fails to load causes a fatal error that quotes the cause", async () => {
   const cause = new Error("Cannot find package 'other' imported from somewhere");
   const error = await assertImportFails("mine", () => Promise.reject(cause));

@@ -260,8 +260,8 @@ export class Groups {
     if (group === undefined || group.ended === group.total) return false;
     const awaitsRedrivenPart = this.#records.now() < (group.deadlineAtMs ?? -Infinity);
     if (!awaitsRedrivenPart && !await this.#isSupersededByTimer(timerId!, body)) return false;
-    // The bits may be stale, because a worker of release 0.7.0 does not set bits in a failed
-    // parent. So check the parts' own records.
+    // The bits may be stale, because a group stored by release 0.7.0 lacks those of parts that
+    // ended while the parent was failed. So check the parts' own records.
     return (await this.#readPartsWithoutBit(group)).some(({ record }) => !isFinal(record?.state));
   }
 

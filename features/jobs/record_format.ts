@@ -79,9 +79,9 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   /** The last progress of an earlier attempt. It is kept until new progress is reported. */
   readonly lastProgress?: unknown;
   /**
-   * The causes of `error`, which only the operator's tools show. A 0.10.0 worker keeps unknown
-   * fields when it stores the next error, so this field is valid only while its `updatedAtMs`
-   * equals the record's.
+   * The causes of `error`, which only the operator's tools show. A record last written by
+   * release 0.10.0 can hold the causes of an earlier error, so this field is valid only while its
+   * `updatedAtMs` equals the record's.
    */
   readonly cause?: { readonly text: string; readonly updatedAtMs: number } | undefined;
   /** `created_at` of the message whose handler reported the progress. */

@@ -260,8 +260,8 @@ function toDetails(
   return {
     ...foundJobOf(id, record),
     ...(urn && { urn }),
-    // A worker of an older release leaves `cause` in the record when it writes the next error. So
-    // show the cause only if it was written at the record's last update.
+    // A stored record can hold the `cause` of an earlier error. So show the cause only if it was
+    // written at the record's last update.
     ...(record.error && cause?.updatedAtMs === updatedAtMs && { cause: cause.text }),
     ...(lastProgress !== undefined && { lastProgress }),
     ...(run && run.queue === queue && { sinceMs: run.sinceMs, worker: run.worker }),

@@ -83,7 +83,7 @@ export function timeOnce(work: () => unknown): number {
   return Math.min(meanCallTimeMs(work, 1), meanCallTimeMs(work, 1), meanCallTimeMs(work, 1));
 }
 
-/** Prints one result. `docs/benchmarks.md` has the current figures. */
+/** Prints one result. `docs/benchmarks.md` and `bench/README.md` have the current figures. */
 export function report(title: string, value: number): void {
   console.log(`${title.padEnd(72)} ${value.toFixed(value >= 100 ? 0 : 2)}`);
 }

@@ -63,10 +63,10 @@ test("the codec benchmark, run as a program, prints the documented rows", async 
   const { code, stdout } = await child("deno", ["run", "bench/codec/codec.bench.ts"]);
   assert.equal(code, 0);
   const page = readFileSync(
-    new URL("../../docs/benchmarks.md", import.meta.url),
+    new URL("../../bench/README.md", import.meta.url),
     "utf8",
   );
-  const codec = page.slice(page.indexOf("\n## Codec\n"), page.indexOf("\n## The Lua reserve\n"));
+  const codec = page.slice(page.indexOf("\n## Codec\n"), page.indexOf("\n## Realistic orders\n"));
   const titles = /\w[^|\n]* \/ [^|\n]* KB( [a-z.]+)*/g;
   assert.ok(stdout.match(titles), `the output has no row titles:\n${stdout}`);
   assert.deepEqual(stdout.match(titles), codec.match(titles));

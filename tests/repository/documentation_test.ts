@@ -56,8 +56,9 @@ test("docs/contributing/testing.md lists every test folder", () => {
   assert.deepEqual([...folders].filter((folder) => !page.includes(`| \`${folder}\``)), []);
 });
 
-test("docs/benchmarks.md names every bench", () => {
-  const page = read("docs/benchmarks.md");
+test("docs/benchmarks.md or bench/README.md names every bench", () => {
+  // The links in `bench/README.md` are relative to its folder.
+  const page = read("docs/benchmarks.md") + read("bench/README.md").replaceAll("](", "](bench/");
   assert.deepEqual(filesIn("bench", ".bench.ts").filter((path) => !page.includes(path)), []);
 });
 

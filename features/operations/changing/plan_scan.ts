@@ -3,7 +3,7 @@
  * takes and those that it skips. `writers.ts` builds the plan from the result.
  *
  * A plan for more than `MAX_REMEMBERED_BODIES` messages runs its filter again in `apply`, so its
- * memory use levels off (see docs/benchmarks.md). Reading still adds 8 bytes per message on Redis,
+ * memory use levels off (see bench/README.md). Reading still adds 8 bytes per message on Redis,
  * and an export remembers one ref per line on RabbitMQ, SQS and Artemis.
  *
  * @module

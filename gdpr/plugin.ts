@@ -112,6 +112,12 @@ export interface GdprOptions<Schemas = SchemaProvider>
  * a field that `schemas` does not, or if it would send a field that the definition neither declares
  * nor passes on to handlers. `allowUnencrypted` waives the last two.
  *
+ * `allowUnencrypted` does not stop this plugin from encrypting the fields that `schemas` marks. To
+ * wrap the plugin, spread it, as in `{ ...plugin, publish }`, or the client does not recognize it.
+ *
+ * On `memory()` without this plugin, the client checks a message only if it is pushed, or if it can
+ * reach an outbox store or a companion other than the built-in ones in memory.
+ *
  * Register it last: the other plugins then see ciphertext in `handle`, and plaintext in `publish`.
  *
  * If one alternative of a schema marks a field, the field is encrypted in every alternative, even

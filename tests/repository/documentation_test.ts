@@ -50,10 +50,13 @@ test("no sample of the README, a guide or a broker's page calls run() without a 
   assert.deepEqual(calls.filter((call) => !/\bsignal\b/.test(call)), []);
 });
 
-test("docs/contributing/testing.md lists every test folder", () => {
+test("docs/contributing/testing.md lists every test folder that does not mirror the source", () => {
   const page = read("docs/contributing/testing.md");
   const folders = new Set(filesIn("tests", ".ts").map((path) => path.split("/", 2).join("/")));
-  assert.deepEqual([...folders].filter((folder) => !page.includes(`| \`${folder}\``)), []);
+  const exceptions = [...folders].filter((folder) =>
+    !existsSync(new URL(`../../${folder.replace("tests/", "")}`, import.meta.url))
+  );
+  assert.deepEqual(exceptions.filter((folder) => !page.includes(`- \`${folder}\``)), []);
 });
 
 test("docs/benchmarks.md or bench/README.md names every bench", () => {

@@ -224,6 +224,14 @@ export interface SettlementPolicy {
    * (reported as `Counting.floor`), in the `body` itself, or nowhere. When the count reaches
    * `maxAttempts`, the worker runs the message alone. Above `maxAttempts`, no handler runs. So
    * requeueing an unhandled message must not increase the count.
+   *
+   * For that reason, Redis zset restores the original body, and Artemis settles the message as
+   * `released`. The exception is a failed dead-letter write on zset. There the lease expires, which
+   * raises the count, and on redelivery the worker repeats only the write.
+   *
+   * SQS and Service Bus have `none`, because they also count requeues. There the handler runs once
+   * more, as it does on Artemis and Pulsar if only the body's count is at the limit. When no
+   * handler runs, the dead letter counts only earlier deliveries.
    */
   readonly brokerCount: "none" | "beside" | "body";
   /** Whether a body without `attempts` is passed to its handler (`dispatch`) or is `poison`. */

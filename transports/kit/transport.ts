@@ -573,7 +573,24 @@ export interface PeekOptions {
 export interface Finding {
   /** An `error` loses or stalls messages, a `warning` may do so, and `ok` is a passed check. */
   readonly level: "ok" | "warning" | "error";
-  /** The name of the check, for instance `eviction`. */
+  /**
+   * The name of the check.
+   *
+   * - Every broker: `connection`, `login`, `queue`, `deadLetters`, `backlog`, `status`, and except
+   *   on RabbitMQ and Kafka, `clock`.
+   * - With a companion: `timersOverdue`, `timersParked`, `scheduleLate`, `failing`,
+   *   `companionShared`, `companionClock`.
+   * - A companion on Redis: `companionEviction`, `companionMemory`, `companionPersistence`.
+   * - Redis: `eviction`, `memory`, `persistence`, `expiry`, `layout`, `permissions`.
+   * - RabbitMQ: `queue`, `deadLetterQueue`, `policies`, `lateRetries`, `deliveryLimit`,
+   *   `queueLimit`, `alarms`.
+   * - Kafka: `topics`, `deadLetterQueue`, `offsets`, `permissions`.
+   * - Artemis: `persistence`, `scheduler`, `deliveryLimit`, `queue`, `deadLetterQueue`,
+   *   `busyWorker`.
+   * - Pulsar: `subscription`, `deadLetterQueue`, `policies`.
+   * - SQS: `redrivePolicy`, `redriveTarget`, `deadLetterQueue`, `retention`.
+   * - Service Bus: `permissions`, `deadLetterQueue`, `maxDeliveryCount`, `expiry`.
+   */
   readonly check: string;
   /** The affected queue, if any. */
   readonly queue?: string;

@@ -46,8 +46,12 @@ const CONNECT_ROUND_MS = 25_000;
  * client and the probes close. A second signal requeues the running messages.
  *
  * Close your own resources in `finally`. Unless you pass `signal`, the process exits if it is still
- * running 5 s later, if the shutdown hangs, or on an uncaught error. Under `bun --watch`, an error
- * leaves the watcher running.
+ * running 5 s later, if the shutdown hangs, or on an uncaught error. Under `bun --watch`, an
+ * uncaught error is only printed, and a failed worker leaves the watcher running.
+ *
+ * Nothing answers the probes before this call. If the companion is down, an earlier `await
+ * bq.schedule()` rejects only after about 30 s. A relay on `redisHttp`, `sqsFetch` or
+ * `serviceBusRest` has no connection to check, so wrong credentials show only at its first row.
  *
  * The log starts with the broker and the probes' address. For a cron task, use `consume` instead.
  *

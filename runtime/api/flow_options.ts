@@ -199,6 +199,10 @@ export interface FlowOptions {
    * Limits how many messages start in a period, as in `{ max: 10, perMs: 1_000 }`. With a list, all
    * of its limits apply. Unless it is `shared`, a limit applies to each client separately.
    *
+   * If you cancel a key's waiting jobs or drop its timers, new messages over the limit are still
+   * delayed as if that backlog existed. To fix this, restart the queue's workers, and then run `bq
+   * timers now` for that key.
+   *
    * @default {no limit}
    */
   readonly rateLimit?: RateLimitOptions | readonly RateLimitOptions[];

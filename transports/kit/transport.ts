@@ -697,7 +697,11 @@ export interface Transport extends AsyncDisposable {
   /** Lists the queues, including dead-letter queues but not the transport's internal ones. */
   queues?(
     options?: SignalOptions & {
-      /** If true, the list may be up to a minute old. Intended for callers that poll. */
+      /**
+       * If true, the list may be up to a minute old. Intended for callers that poll: the inspector,
+       * its `/metrics` and `stats --watch`. On a Redis server with more than about 50,000 keys,
+       * they can therefore show a new queue a minute late, unless the queues are named explicitly.
+       */
       readonly cheap?: boolean;
     },
   ): AsyncIterable<string>;

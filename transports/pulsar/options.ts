@@ -143,6 +143,11 @@ export interface PulsarOptions {
    * waits for a busy worker; higher values are faster. At least 1 is used with partitioned topics,
    * batches from other publishers, and the native client.
    *
+   * These messages are buffered in addition to those that the worker itself receives in advance.
+   * The size defaults to `prefetch`, or else to `concurrency`. If that number is 1, the size is 0,
+   * except with the native client, on a partitioned topic or without the admin API. The native
+   * client's queue can also grow to 64 for fast handlers.
+   *
    * @default {the worker's `prefetch`, at most 1000; 0 for a prefetch of 1}
    */
   readonly receiverQueueSize?: number;

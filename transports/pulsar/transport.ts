@@ -88,6 +88,9 @@ export interface PulsarTransport extends Transport {
  * The URL's query accepts `tenant`, `namespace`, `prefix`, `subscription`,
  * `subscription_type`, `admin_url` and `token`.
  *
+ * A publish is blocked while its topic is at `maxProducers`, or at a backlog quota with
+ * `producer_request_hold`.
+ *
  * @param options The URL of the WebSocket service, a `pulsar://` URL for npm's `pulsar-client`, or
  *   {@linkcode PulsarOptions}.
  * @param more Further options, if `options` is a URL. They override the URL's query.

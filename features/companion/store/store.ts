@@ -163,6 +163,10 @@ export interface StoreWarning {
  *
  * Each call rejects when its signal aborts, with the cause if it is known. A command that has not
  * been sent by then is never sent.
+ *
+ * For a store of your own, use `MemoryCompanionStore` as a model. Timers are written by `put`,
+ * `swap` and `replace`, so a wrapper that watches one must watch all three. `replace` stores a
+ * cancelable message unless one with another URN is stored under its id.
  */
 export interface CompanionStore {
   /** The name of the store in error messages, for instance `Redis`. */

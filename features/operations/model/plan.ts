@@ -78,6 +78,9 @@ export interface ApplyOptions {
   /**
    * Maximum number of messages to process per second.
    *
+   * Dropping many scattered messages from a long Redis queue keeps the server busy for a long time.
+   * A low rate spreads that work.
+   *
    * @default {Infinity}
    */
   readonly rate?: number | undefined;

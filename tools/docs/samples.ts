@@ -4,6 +4,16 @@
  * Samples that cannot run, for example because they need a broker, are marked `ts ignore`, and Deno
  * skips them. {@linkcode writeSamples} writes them out as modules, so they are still type-checked.
  *
+ * A sample that starts with a comment such as `// client.ts` is a complete file, whose names later
+ * samples can use. Tests in `tests/repository` run more than the type check:
+ *
+ * - `guides_test.ts` and `guide_files_test.ts` run those files on real servers, and
+ *   `operations_test.ts` runs the incident commands.
+ * - `recipe_disturbances_test.ts` runs the recipes' workers and servers. Add each new one to
+ *   `recipe_deployments.ts`.
+ * - `nextjs_test.ts`, a long test, installs `examples/nextjs` with npm and Bun. Only that test
+ *   type-checks the example, because `npm ci` and Deno skip it.
+ *
  * @module
  */
 

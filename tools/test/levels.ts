@@ -1,6 +1,16 @@
 /**
  * Parses the tags in a test file's module comment, which decide when and where the file runs.
  *
+ * - `@level unit`, `quick`, `short` or `long`: the lowest level that runs the file. `live` needs a
+ *   cloud service, and runs only on request.
+ * - `@portable short` or `long`: the file also runs on Bun and Node from that level up. Here
+ *   `short` includes the quick run. Node 24 runs only in the long run.
+ * - `@portable smoke`: a transport suite. Bun and Node 22 run eight smoke cases in the short run,
+ *   and all cases in the long run. Node 24 runs only the eight.
+ * - `@browser`: the file runs only on Node, because Playwright, or an install outside the checkout,
+ *   needs every permission on Deno.
+ * - `@slow`: the file takes minutes, so it starts first.
+ *
  * @module
  */
 

@@ -16,6 +16,11 @@
  * require `BQ_TEST_APT=1`. `BQ_TEST_JOBS` fixes the number of processes. Each job's output is kept
  * in `.out/tests/`.
  *
+ * The runners are `plain deno doc bun node22 node24 oldest ioredis5 task`. In the long run,
+ * `oldest` runs the transport suites with the oldest supported clients, and `ioredis5` runs the
+ * quick and short Redis tests with ioredis 5. `BQ_TEST_REDIS=all` and `BQ_TEST_KAFKA=all` make Bun
+ * and Node run every case that Deno runs.
+ *
  * @module
  */
 

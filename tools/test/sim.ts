@@ -11,6 +11,12 @@
  *   a shared cap, a tenth have `priority`, and three in ten use the default `retry.baseMs` and
  *   `deadLetter`.
  *
+ * With `--features`, `--from 2000001` runs only fleets of fair workers, `--from 3000001` only
+ * workers that share a cap, and `--from 4000001` only queues in an order.
+ *
+ * The long run has `--seeds 10000`, `--features --seeds 10000` and `--flow --seeds 3000`. The short
+ * run uses a twentieth of the seeds.
+ *
  * @module
  */
 

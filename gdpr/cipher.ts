@@ -47,7 +47,7 @@ const VALID_KEY_LENGTHS: readonly number[] = [16, 24, 32];
  * and the authentication tag (16 bytes). No additional authenticated data is used.
  *
  * The PHP SDK puts the tag before the encrypted bytes. This class reads that layout too, but PHP
- * needs the wrapper from the guide "Other languages" to read ours.
+ * needs the wrapper in `examples/other_languages/tag_last_cipher.php` to read ours.
  *
  * @example Encrypt and decrypt
  * ```ts

@@ -62,6 +62,20 @@ export interface OutboxRelayOptions {
    * others. A temporary refusal, such as that of a full queue, counts but parks only a row over
    * 1 MiB.
    *
+   * The brokers' faults count as follows:
+   *
+   * - Redis. Outage: a failover. Temporary refusal: `OOM`, `MISCONF`, `BUSY`, `NOREPLICAS`.
+   *   Rejection: a key of another type.
+   * - RabbitMQ. Outage: a memory or disk alarm. Temporary refusal: a full queue. Rejection: an
+   *   oversized message.
+   * - Artemis. Outage: a missing permission, for 10 s. Temporary refusal: a full address, a
+   *   missing queue. Rejection: a missing permission, after 10 s.
+   * - Pulsar. Temporary refusal: a backlog quota, a producer limit, a required schema, a
+   *   terminated topic. Rejection: an oversized message.
+   * - Kafka. Temporary refusal: a partition without a leader. Rejection: a missing topic.
+   * - SQS. Temporary refusal: throttling. Rejection: a missing queue.
+   * - Service Bus. Temporary refusal: throttling, a full queue. Rejection: a missing queue.
+   *
    * @default {20}
    */
   readonly maxAttempts?: number;

@@ -105,7 +105,11 @@ export interface OutboxReservation {
 
 /**
  * The minimal store interface, as the wire contract defines it. It has no leases, so run a single
- * relay. If the store locks rows, its locks must expire.
+ * relay, because several would publish the same rows. If the store locks rows, its locks must
+ * expire. `InMemoryOutboxStore` is an example.
+ *
+ * Ids must never repeat, even after a failover, because the relay marks rows as published by id. A
+ * promoted replica that was behind can give the same ids to new rows, which are then never sent.
  *
  * Rows stay parked only until a restart, and the relay emits no `outboxBacklog`. A claim reads at
  * most 100,000 waiting rows. Batches have no strict byte limit, so lower `batchSize` for large

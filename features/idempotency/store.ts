@@ -54,7 +54,8 @@ export type ClaimResult =
 
 /**
  * A store that also ensures that only one delivery of a message is handled at a time. Each method
- * is atomic.
+ * must be atomic. Keep the `consumer` that `remember` receives and return it from `claim`, or
+ * another consumer's messages are skipped as duplicates.
  */
 // Claim before the handler, release on failure, and wait for another's claim. Contract: C216.
 export interface ClaimingStore extends Store {

@@ -1,9 +1,9 @@
 /**
- * Tests the PHP code under "Encryption in PHP" in `docs/reference/other-languages.md` against
+ * Tests the PHP code in `examples/other_languages/tag_last_cipher.php` against
  * `AesGcmCipher` (`gdpr/cipher.ts`). It runs on real PHP, with a stand-in for the SDK's cipher.
  *
  * PHP's cipher puts the authentication tag before the encrypted bytes, and `AesGcmCipher` puts it
- * last. The manual's _wrapper_ around PHP's cipher reads both layouts, and writes the tag last.
+ * last. The example's _wrapper_ around PHP's cipher reads both layouts, and writes the tag last.
  *
  * @module
  * @level short
@@ -14,11 +14,11 @@ import { Buffer } from "node:buffer";
 import { AesGcmCipher } from "@bq/core/gdpr";
 import { test } from "../fixtures/harness.ts";
 import { absentLaravel } from "../fixtures/interop/laravel.ts";
-import { codeOfManual } from "../fixtures/interop/manual.ts";
+import { codeOfExample } from "../fixtures/interop/manual.ts";
 import { runPhp } from "../fixtures/interop/php.ts";
 
 const ignore = await absentLaravel();
-const code = codeOfManual("reference", "Encryption in PHP", "php");
+const code = codeOfExample("tag_last_cipher.php");
 const SCALARS: readonly unknown[] = [
   null,
   true,

@@ -1,5 +1,5 @@
 /**
- * Tests the table "When a publish fails" of `docs/reference/outbox.md` on all seven brokers.
+ * Tests the faults listed under `maxAttempts` in `outbox/relay_options.ts` on all seven brokers.
  *
  * Each case causes a fault, and lets a relay with `maxAttempts: 1` meet it. The relay then _waits_
  * for the whole broker, _retries_ the row, or _parks_ it. A row that is not parked must be

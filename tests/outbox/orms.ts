@@ -1,6 +1,6 @@
 /**
- * Gives TypeORM, Knex and Sequelize one interface for `programs/orms.ts`. A _recipe_ is the sample
- * in `docs/reference/outbox.md` that adapts an ORM's transaction to a `SqlRunner`.
+ * Gives TypeORM, Knex and Sequelize one interface for `programs/orms.ts`. A _recipe_ is the file
+ * in `examples/orms/` that adapts an ORM's transaction to a `SqlRunner`.
  *
  * TypeORM 1, Knex 3 and Sequelize 6 are tested on PostgreSQL and MySQL. TypeORM and Knex are also
  * tested on `better-sqlite3`.

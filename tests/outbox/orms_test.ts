@@ -1,6 +1,5 @@
 /**
- * Tests the _recipes_ in `docs/reference/outbox.md`: samples that adapt an ORM's transaction to a
- * `SqlRunner`. Each is extracted from the page unchanged.
+ * Tests the _recipes_ in `examples/orms/`, which adapt an ORM's transaction to a `SqlRunner`.
  *
  * `programs/orms.ts` runs a recipe on a real database. It writes two messages and an idempotency
  * record in each of two transactions, commits the first, rolls back the second, and prints a
@@ -11,9 +10,9 @@
  */
 
 import assert from "node:assert/strict";
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { pathToFileURL } from "node:url";
-import { readSamples } from "../../tools/docs/samples.ts";
+import { prismaRunner } from "../../examples/orms/prisma.ts";
 import { root } from "../../tools/shell.ts";
 import { absentSql, brokerOfFile, startSql } from "../fixtures/brokers/mod.ts";
 import { absentPlatforms, child, test } from "../fixtures/harness.ts";
@@ -23,20 +22,15 @@ const PROGRAM = "tests/outbox/programs/orms.ts";
 
 // Prisma is not a dependency, so plain objects stand in for its client and its transaction.
 test("the recipe for Prisma refuses the client and accepts a transaction", async () => {
-  const recipe = readSamples("docs/reference/outbox.md")
-    .find(({ code }) => code.includes("function prismaRunner"))!;
-  mkdirSync(`${root}.out`, { recursive: true });
-  const folder = mkdtempSync(`${root}.out/orm-`);
-  try {
-    writeFileSync(`${folder}/recipe.ts`, recipe.code);
-    const { prismaRunner } = await import(pathToFileURL(`${folder}/recipe.ts`).href);
-    // In Prisma 7, a transaction has `$transaction` too.
-    const tx = { $transaction() {}, $executeRawUnsafe: () => Promise.resolve(1) };
-    assert.throws(() => prismaRunner({ ...tx, $connect() {} }), /client, not a transaction/);
-    assert.equal(await prismaRunner(tx).execute("DELETE FROM orders"), 1);
-  } finally {
-    rmSync(folder, { recursive: true });
-  }
+  // In Prisma 7, a transaction has `$transaction` too.
+  const tx = {
+    $transaction() {},
+    $queryRawUnsafe: () => assert.fail("`execute` ran a query"),
+    $executeRawUnsafe: () => Promise.resolve(1),
+  };
+  const client = { ...tx, $connect() {} };
+  assert.throws(() => prismaRunner(client), /client, not a transaction/);
+  assert.equal(await prismaRunner(tx).execute("DELETE FROM orders"), 1);
 });
 
 for (const kind of ["postgres", "mysql", "mariadb", "sqlite"] as const) {
@@ -48,18 +42,15 @@ for (const kind of ["postgres", "mysql", "mariadb", "sqlite"] as const) {
     test(
       `the recipe for ${orm} commits and rolls back on ${kind}, and the error for an unwrapped object names it`,
       async () => {
-        const recipe = readSamples("docs/reference/outbox.md")
-          .find(({ code }) => code.includes(`function ${orm}Runner`))!;
         mkdirSync(`${root}.out`, { recursive: true });
         const folder = mkdtempSync(`${root}.out/orm-`);
         try {
-          writeFileSync(`${folder}/recipe.ts`, recipe.code);
           const { code, stdout, stderr } = await child("node22", [
             PROGRAM,
             orm,
             kind === "mariadb" ? "mysql" : kind,
             server?.().url ?? `${folder}/shop.db`,
-            pathToFileURL(`${folder}/recipe.ts`).href,
+            pathToFileURL(`${root}examples/orms/${orm}.ts`).href,
           ]);
           assert.equal(code, 0, stderr);
           const { refusals, outside, rival, ...outcome } = JSON.parse(stdout);

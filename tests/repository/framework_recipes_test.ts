@@ -23,7 +23,15 @@ import {
   test,
   testedPlatforms,
 } from "../fixtures/harness.ts";
-import { type Host, recipe, type Site, withSite } from "./recipe_harness.ts";
+import {
+  FORWARDER_RECIPE,
+  HONO_RECIPE,
+  type Host,
+  PROGRESS_RECIPE,
+  recipe,
+  type Site,
+  withSite,
+} from "./recipe_harness.ts";
 
 const ignore = await absentRedis({ own: true }) || absentPlatforms("node22", "bun");
 
@@ -70,7 +78,7 @@ test("the forwarders keep a message's id, trace id and data in both directions",
     attempts: 0,
   };
   // The job goes from BullMQ's queue "orders" through our worker to BullMQ's queue "mail".
-  const program = `${recipe("Exchange messages")}
+  const program = `${FORWARDER_RECIPE}
     const envelope = ${JSON.stringify(envelope)};
     const orders = new Queue("orders", { connection });
     await orders.add(envelope.job, envelope);
@@ -93,7 +101,7 @@ test(
   "the forwarders keep the id of a duplicate, so that its receiver can recognise it",
   async () => {
     const meta = { id: crypto.randomUUID() };
-    const program = `${recipe("Exchange messages")}
+    const program = `${FORWARDER_RECIPE}
     const envelope = { job: "urn:babel:mail:welcome", data: {}, meta: ${JSON.stringify(meta)} };
     const orders = new Queue("orders", { connection });
     await orders.addBulk([1, 2].map(() => ({ name: envelope.job, data: envelope })));
@@ -150,7 +158,7 @@ for (const { what, copies, interrupt } of UNCERTAIN_PUBLISHES) {
         const orders = new Queue("orders", { connection: { url: site.broker.url } });
         try {
           const setup = SETUP.replace("redis(url)", `redis("redis://127.0.0.1:${proxy.port}")`);
-          const program = site.start(`${setup}${recipe("Exchange messages")}
+          const program = site.start(`${setup}${FORWARDER_RECIPE}
             await bq.publish("urn:babel:test:before", {}, { queue: "log" });
             console.log("connected");
             ${PRINT_OUTCOME}`);
@@ -172,7 +180,7 @@ for (const { what, copies, interrupt } of UNCERTAIN_PUBLISHES) {
 }
 
 test("the forwarder fails a job that has no URN, instead of repeating it", async () => {
-  const program = `${recipe("Exchange messages")}
+  const program = `${FORWARDER_RECIPE}
     const orders = new Queue("orders", { connection });
     const added = orders.add("job", { data: {}, meta: {} });
     ${PRINT_OUTCOME}
@@ -181,13 +189,11 @@ test("the forwarder fails a job that has no URN, instead of repeating it", async
   assert.deepEqual(JSON.parse(await outputOf(program)), { state: "failed", ids: [] });
 }, { ignore });
 
-const HONO_RECIPE = `bq.handle("urn:babel:orders:created", () => {}); ${
-  recipe("A Hono or Elysia")
-}`;
+const HONO_WORKER = `bq.handle("urn:babel:orders:created", () => {}); ${HONO_RECIPE}`;
 
 test(
   "the Hono recipe answers a request in progress on SIGTERM, and exits",
-  () => assertAnswersDuringShutdown(HONO_APP + HONO_RECIPE, "deno"),
+  () => assertAnswersDuringShutdown(HONO_APP + HONO_WORKER, "deno"),
   { ignore },
 );
 
@@ -213,7 +219,7 @@ for (const platform of testedPlatforms(["node22", "bun", "deno"])) {
           await new Promise((resolve) => name === "slow" && setTimeout(resolve, ${slowMs}));
           return c.text("finished");
         });`;
-        const program = site.start(SETUP + app + HONO_RECIPE, platform);
+        const program = site.start(SETUP + app + HONO_WORKER, platform);
         await get(site);
         const [slow, endless] = ["slow", "endless"].map((name) =>
           fetch(`${site.origin}/${name}`).then((response) => response.text()).catch(() => "cut")
@@ -291,7 +297,7 @@ for (const signal of ["SIGINT", "SIGTERM"] as const) {
 
 /** The worker runs the export only when the test has sent a request to "/work". */
 const PROGRESS_SERVER = `${SETUP.replace("onEvent", "companion: true, onEvent")}
-${recipe("A progress bar")}
+${PROGRESS_RECIPE}
 jobs.handle("urn:babel:users:export", () => "7.csv");
 app.get("/", (c) => c.text("ok")).get("/work", (c) => (void bq.run(), c.text("ok")));
 export default app;

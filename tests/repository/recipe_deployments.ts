@@ -10,7 +10,15 @@
 
 import type { BabelQueue } from "@bq/core";
 import { Queue } from "bullmq";
-import { type Host, recipe, type Site } from "./recipe_harness.ts";
+import {
+  FORWARDER_RECIPE,
+  HONO_RECIPE,
+  type Host,
+  recipe,
+  type Site,
+  SWEEP_RECIPE,
+  TRANSACTION_RECIPE,
+} from "./recipe_harness.ts";
 
 /** The test's access to a deployed program. */
 export interface Outside {
@@ -72,14 +80,14 @@ const bq = new core.BabelQueue(transport, {
  * Returns a BullMQ recipe whose workers look for stalled jobs every 5 s. At the default of 30 s, a
  * job that a restart interrupts can take 90 s to return, which is longer than the test waits.
  */
-function bullmqRecipe(heading: string): string {
+function bullmqRecipe(code: string): string {
   return `
     class WatchfulWorker extends Worker {
       constructor(name, processor, options) {
         super(name, processor, { ...options, stalledInterval: 5_000 });
       }
     }
-    ${recipe(heading).replaceAll("new Worker(", "new WatchfulWorker(")}`;
+    ${code.replaceAll("new Worker(", "new WatchfulWorker(")}`;
 }
 
 const ORDER = "urn:babel:orders:created";
@@ -94,12 +102,10 @@ const app = new Hono().post("/:serial", async (c) => {
 });
 `;
 
-const SWEEP_RECIPE = recipe("Schedules set at run time");
-
 export const DEPLOYMENTS: readonly Deployment[] = [
   {
     name: "transaction",
-    code: `${CLIENT}${recipe("Handle, write and publish")}
+    code: `${CLIENT}${TRANSACTION_RECIPE}
       await processes.runWorker(bq, { services: [relay] }).finally(() => pool.end());`,
     hosts: ["node22"],
     queues: ["default"],
@@ -136,7 +142,7 @@ export const DEPLOYMENTS: readonly Deployment[] = [
   {
     name: "BullMQ",
     code: `${CLIENT} const send = work; bq.handle("${ORDER}", ({ order_id }) => work(order_id));
-      ${bullmqRecipe("A BullMQ worker")}`,
+      ${bullmqRecipe(recipe("A BullMQ worker"))}`,
     hosts: ["node22"],
     queues: ["default"],
     send: (serial, { site, bq }) =>
@@ -148,7 +154,7 @@ export const DEPLOYMENTS: readonly Deployment[] = [
     // A job goes from BullMQ's queue "orders" through our worker to BullMQ's queue "mail".
     // It has only one attempt, so the recipe must repeat a publish that a restart interrupts.
     name: "forwarder",
-    code: `${CLIENT}${bullmqRecipe("Exchange messages")}
+    code: `${CLIENT}${bullmqRecipe(FORWARDER_RECIPE)}
       import { once } from "node:events";
       const options = { connection, concurrency: 10 };
       const mail = new WatchfulWorker("mail", (job) => work(job.data.data.to), options);
@@ -170,7 +176,7 @@ export const DEPLOYMENTS: readonly Deployment[] = [
   {
     name: "Hono",
     code: `${CLIENT}${APP} bq.handle("${ORDER}", ({ order_id }) => work(order_id));
-      ${recipe("A Hono or Elysia server")}`,
+      ${HONO_RECIPE}`,
     hosts: ["node22", "bun", "deno"],
     queues: ["default"],
     isServer: true,

@@ -1,5 +1,6 @@
 /**
- * Runs programs that contain the samples of `docs/guides/recipes.md`, read from the page itself.
+ * Runs programs that contain the samples of `docs/guides/recipes.md`, read from the page itself
+ * or from the examples that it links.
  *
  * A _site_ is where a program is deployed: a folder, a free port and the test's own servers. In a
  * program, `url` names the site's Redis. The page's database URL and port become the site's.
@@ -32,6 +33,41 @@ export function recipe(heading: string): string {
   assert.ok(code, `no recipe "${heading}"`);
   return code;
 }
+
+/** Returns an example without its imports of types, whose names a program may import as values. */
+function readExample(path: string): string {
+  return readFileSync(`${root}examples/${path}`, "utf8").replace(/^import type .*/gm, "");
+}
+
+/** The recipe for schedules that are set at run time. */
+export const SWEEP_RECIPE: string = readExample("recipes/schedule_sweep.ts");
+
+/** Registers the transactional handler on the program's `bq`. */
+export const TRANSACTION_RECIPE: string = `${readExample("recipes/handle_write_publish.ts")}
+const relay = await handleOrders(bq);
+`;
+
+/** Runs the program's `app` and `bq` until a signal arrives. */
+export const HONO_RECIPE: string = `${readExample("recipes/hono_service.ts")}
+import { runWorker } from "@bq/core/process";
+await runWorker(bq, { services: [httpService(app)] });
+`;
+
+/** Starts the BullMQ forwarders on the program's `bq`. */
+export const FORWARDER_RECIPE: string = `${readExample("recipes/bullmq_forwarders.ts")}
+const connection = { url };
+const { inbound, outbound } = startForwarders(bq, url);
+`;
+
+/** The progress bar's two routes on the program's `bq`, without the example's page and worker. */
+export const PROGRESS_RECIPE: string = `
+import { Jobs } from "@bq/core/jobs";
+import { Hono } from "hono";
+import { streamSSE } from "hono/streaming";
+const EXPORT = "urn:babel:users:export";
+const jobs = new Jobs(bq);
+const app = new Hono();
+${/^app\.post\([^]*(?=^export default)/m.exec(readExample("jobs/export.ts"))![0]}`;
 
 /** A platform, or the command `deno serve`. */
 export type Host = Platform | "deno serve";

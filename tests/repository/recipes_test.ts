@@ -13,7 +13,14 @@ import assert from "node:assert/strict";
 import { absentSql } from "../fixtures/brokers/mod.ts";
 import { test } from "../fixtures/harness.ts";
 import { withProductionSettings } from "./production_settings.ts";
-import { recipe, usesDatabase, withSite } from "./recipe_harness.ts";
+import {
+  PROGRESS_RECIPE,
+  recipe,
+  SWEEP_RECIPE,
+  TRANSACTION_RECIPE,
+  usesDatabase,
+  withSite,
+} from "./recipe_harness.ts";
 
 const TRANSPORT = `
 import { BabelQueue, memory } from "@bq/core";
@@ -90,7 +97,7 @@ const ignore = await absentSql("postgres");
 test(
   "the transaction recipe writes and publishes once for a duplicate, and not at all for a failure",
   () =>
-    assertPrints(CLIENT + recipe("Handle, write and publish") + TRANSACTION_SCENARIO, {
+    assertPrints(CLIENT + TRANSACTION_RECIPE + TRANSACTION_SCENARIO, {
       invoices: [{ order_id: 1 }],
       published: 1,
     }),
@@ -100,7 +107,7 @@ test(
 test(
   "the schedule sweep recipe runs each due time once, and keeps a customer's change",
   () =>
-    assertPrints(recipe("Schedules set at run time") + SWEEP_SCENARIO, {
+    assertPrints(SWEEP_RECIPE + SWEEP_SCENARIO, {
       runs: ["broken", "changed", "cut off"],
       // The years for "cut off", "broken" and "changed". The invalid rule keeps its old due time.
       dueIn: [2998, 1970, 2999],
@@ -183,7 +190,7 @@ test("the per-plan limit recipe delays only the tenant that is over its limit", 
 });
 
 test("the progress bar recipe streams a job's status, ending with its result", () => {
-  const program = `${CLIENT}${recipe("A progress bar")}
+  const program = `${CLIENT}${PROGRESS_RECIPE}
     jobs.handle("urn:babel:users:export", ({ user }) => user + ".csv");
     const running = bq.run();
     const { id } = await (await app.request("/exports", { method: "POST" })).json();
@@ -196,7 +203,7 @@ test("the progress bar recipe streams a job's status, ending with its result", (
 });
 
 test("the progress bar recipe answers 404 for an unknown job, and for a malformed id", () => {
-  const program = `${CLIENT}${recipe("A progress bar")}
+  const program = `${CLIENT}${PROGRESS_RECIPE}
     const unknown = (await app.request("/exports/" + crypto.randomUUID())).status;
     const malformed = (await app.request("/exports/" + "x".repeat(1000))).status;
     console.log(JSON.stringify({ unknown, malformed }));

@@ -1,6 +1,6 @@
 /**
  * A child process for `orms_test.ts`. It uses the outbox and the idempotency store in one ORM's
- * transactions, and prints the results as JSON. A _recipe_ is the code in `docs/reference/outbox.md`
+ * transactions, and prints the results as JSON. A _recipe_ is the file in `examples/orms/`
  * that wraps the ORM's transaction in a `SqlRunner`.
  *
  * Arguments: the ORM, the dialect, the database's URL or path, and the module with the recipes.

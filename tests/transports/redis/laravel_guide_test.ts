@@ -18,7 +18,7 @@ import { redis, type RedisOptions, type RedisTransport } from "@bq/redis";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { absentLaravel, startLaravel } from "../../fixtures/interop/laravel.ts";
-import { codeOfManual } from "../../fixtures/interop/manual.ts";
+import { codeOfExample, codeOfGuide } from "../../fixtures/interop/manual.ts";
 import { runPhp } from "../../fixtures/interop/php.ts";
 import type { Peer, PeerReservation } from "../../fixtures/interop/peer.ts";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
@@ -41,8 +41,8 @@ const UNCOUNTABLE: readonly string[] = [
   "not json",
 ];
 
-const CLIENT_SAMPLE = codeOfManual("guides", "Laravel", "ts");
-const PROVIDER_SAMPLE = codeOfManual("reference", "Failed messages in Laravel", "php");
+const CLIENT_SAMPLE = codeOfGuide("Laravel", "ts");
+const PROVIDER_SAMPLE = codeOfExample("laravel_failed_jobs.php");
 
 interface Setup {
   readonly laravel: Peer;
@@ -114,8 +114,8 @@ testWithLaravel("the manual's worker leaves Laravel's own jobs to Laravel", asyn
 test("the manual's delayed message from Laravel waits, and is handled when due", async () => {
   const { url } = broker();
   const queue = freshQueue();
-  const emptyMapSample = codeOfManual("guides", "Send an empty map from PHP", "php");
-  const delaySample = codeOfManual("guides", "Delay a message from Laravel", "php");
+  const emptyMapSample = codeOfGuide("Send an empty map from PHP", "php");
+  const delaySample = codeOfGuide("Delay a message from Laravel", "php");
   const code = emptyMapSample + delaySample.replaceAll("orders", queue);
   const overdue = code.replace("time() +", "time() -");
   const inAnHour = code.replace("time() + 60", "time() + 3600");

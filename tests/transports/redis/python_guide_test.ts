@@ -17,7 +17,7 @@ import { redrive } from "@bq/core/redrive";
 import { redis } from "@bq/redis";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { codeOfManual } from "../../fixtures/interop/manual.ts";
+import { codeOfExample, codeOfGuide } from "../../fixtures/interop/manual.ts";
 import { absentPython, python } from "../../fixtures/interop/python.ts";
 
 const ignore = await absentRedis({ own: true }) || await absentPython();
@@ -28,7 +28,7 @@ test(
   "the guide's Python service answers an order, and its dead letter can be redriven",
   async () => {
     const { url } = broker();
-    const code = codeOfManual("guides", "Python", "python").replace(/redis:\/\/[^"]+/, url);
+    const code = codeOfGuide("Python", "python").replace(/redis:\/\/[^"]+/, url);
     const env = { ...process.env, PYTHONPATH: await python() };
     const service = spawn("python3", ["-B", "-c", code], { env, stdio: "ignore" });
     const exited = once(service, "close");
@@ -64,7 +64,7 @@ test(
     const { url } = broker();
     const urn = "urn:babel:users:created";
     const key = btoa("k".repeat(32));
-    const code = codeOfManual("guides", "Decrypt a field in Python", "python")
+    const code = codeOfExample("decrypt_field.py")
       .replace(/redis:\/\/[^"]+/, url);
     const env = {
       ...process.env,

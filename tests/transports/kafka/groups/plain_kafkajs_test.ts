@@ -1,7 +1,7 @@
 /**
  * Tests sharing a group with _plain_ kafkajs consumers, such as those of the official Node SDK
  * (`transports/kafka/clients/kafkajs/assigners.ts`). The broker refuses a worker until those
- * consumers use the `partitionAssigners` from the manual, whose code sample runs here.
+ * consumers use the `partitionAssigners` of `examples/other_languages/kafkajs_assigner.js`.
  *
  * @module
  * @level short
@@ -13,15 +13,15 @@ import kafkajs from "kafkajs";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
-import { codeOfManual } from "../../../fixtures/interop/manual.ts";
+import { codeOfExample } from "../../../fixtures/interop/manual.ts";
 import { kafkaOf } from "../fixture.ts";
 import { type GroupFixture, withGroupFixture } from "../group_fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
-const sample = codeOfManual("reference", "A Kafka group with kafkajs", "js")
-  .replace(/^import .*/, "")
+const sample = codeOfExample("kafkajs_assigner.js")
+  .replace(/^import .*/m, "")
   .replace("export const partitionAssigners =", "return");
 const partitionAssigners = new Function("kafkajs", sample)(kafkajs);
 

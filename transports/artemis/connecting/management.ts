@@ -6,7 +6,8 @@
  * queue. Each call opens its own session and reply queue.
  *
  * The transport's _optional checks_, such as those of names, stop once the API `isUnavailable`,
- * because the broker logs each refusal. What a user asks for, such as `size`, is always queried.
+ * because the broker logs each refusal. They resume on the next connection. What a user asks for,
+ * such as `size`, is always queried.
  *
  * @module
  */
@@ -49,6 +50,8 @@ export class Management {
   constructor(connection: BrokerConnection, clock: Clock) {
     this.#connection = connection;
     this.#clock = clock;
+    // A broker that is shutting down refuses queries too, which looks like a denial.
+    connection.watch({ down: () => void (this.#isDenied = false) });
   }
 
   /** True if the broker is not Artemis, or has denied this user what the optional checks need. */
@@ -85,7 +88,7 @@ export class Management {
     this.#isUnanswered = false;
     if ("refusal" in answer) {
       // A denial cannot be recognized by its text, because it may be reported as an internal error.
-      if (!answer.isBrokerFull) this.#isDenied = true;
+      if (!answer.isBrokerFull && this.#connection.up) this.#isDenied = true;
       throw unsupportedError(action, answer.refusal);
     }
     if (isListingDenied(queries, answer)) this.#isDenied = true;

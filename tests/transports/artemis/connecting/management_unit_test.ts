@@ -7,12 +7,13 @@
 
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
+import { ConnectionError } from "@bq/core/transport";
 import { fakeClock } from "@bq/core/testing";
 import {
   ARTEMIS_PRODUCT,
   Management,
 } from "../../../../transports/artemis/connecting/management.ts";
-import type { BrokerConnection } from "../../../../transports/artemis/connection.ts";
+import type { BrokerConnection, Watcher } from "../../../../transports/artemis/connection.ts";
 import { test } from "../../../fixtures/harness.ts";
 
 const DENIED = "AMQ229032: User: shop does not have permission='VIEW' on address mops.broker";
@@ -27,18 +28,40 @@ const ANSWERS = [
   { what: "another denied operation", operation: "getAddress", failure: DENIED, ends: false },
 ];
 
+interface Setup {
+  readonly management: Management;
+  /** Each call's reply link, and then its request link. */
+  readonly links: EventEmitter[];
+  loseConnection(): void;
+}
+
+function setUp(): Setup {
+  const links: EventEmitter[] = [];
+  const watchers = new Set<Watcher>();
+  const attach = (): EventEmitter => links[links.push(new EventEmitter()) - 1]!;
+  const connection = {
+    up: true,
+    product: ARTEMIS_PRODUCT,
+    watch(watcher: Watcher) {
+      watchers.add(watcher);
+      return () => watchers.delete(watcher);
+    },
+    endSession() {},
+    session: () => ({ on() {}, attach_receiver: attach, attach_sender: attach }),
+  };
+  return {
+    management: new Management(connection as unknown as BrokerConnection, fakeClock()),
+    links,
+    loseConnection() {
+      connection.up = false;
+      for (const watcher of watchers) watcher.down(new ConnectionError("lost"));
+    },
+  };
+}
+
 for (const { what, operation = "listQueues", condition, failure, ends } of ANSWERS) {
   test(`${what} ${ends ? "ends" : "does not end"} the optional checks, and later queries are sent`, async () => {
-    const links: EventEmitter[] = [];
-    const attach = (): EventEmitter => links[links.push(new EventEmitter()) - 1]!;
-    const connection = {
-      up: true,
-      product: ARTEMIS_PRODUCT,
-      watch: () => () => {},
-      endSession() {},
-      session: () => ({ on() {}, attach_receiver: attach, attach_sender: attach }),
-    } as unknown as BrokerConnection;
-    const management = new Management(connection, fakeClock());
+    const { management, links } = setUp();
     const query = { resource: "broker", operation, parameters: [] };
 
     const first = management.queryOne("ask", query);
@@ -57,5 +80,19 @@ for (const { what, operation = "listQueues", condition, failure, ends } of ANSWE
     const second = management.queryOne("ask", query);
     links[0]!.emit("message", { message: { body: "[7]" } });
     assert.equal(await second, 7);
+  });
+}
+
+for (const isLostAtOnce of [false, true]) {
+  const when = isLostAtOnce ? "in the same tick" : "later";
+  test(`a stopping broker's refusal does not end the optional checks if the connection is lost ${when}`, async () => {
+    const { management, links, loseConnection } = setUp();
+    const asking = management.queryOne("ask", { resource: "queue.orders", attribute: "name" });
+    const error = { condition: "amqp:internal-error", description: "IDGenerator has been stopped" };
+    Object.assign(links[0]!, { error }).emit("receiver_error", {});
+    if (isLostAtOnce) loseConnection();
+    await assert.rejects(asking);
+    if (!isLostAtOnce) loseConnection();
+    assert.equal(management.isUnavailable, false);
   });
 }

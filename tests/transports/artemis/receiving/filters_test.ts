@@ -254,7 +254,12 @@ test("check() repeats a failed filter query for each copy, unless the broker ref
       queries++;
       throw Object.assign(new Error("no answer"), { code });
     };
-    const connection = { up, product: ARTEMIS_PRODUCT, session } as unknown as BrokerConnection;
+    const connection = {
+      up,
+      product: ARTEMIS_PRODUCT,
+      session,
+      watch() {},
+    } as unknown as BrokerConnection;
     const management = new Management(connection, context().clock);
     const filters = new Filters(context(), new CopyTargets(connection, management, context()));
     for (let copy = 0; copy < 3; copy++) await filters.check("orders");

@@ -90,6 +90,16 @@ export class Peer {
     });
   }
 
+  /** Subscribes to an address with a temporary queue, which lasts until the peer disconnects. */
+  subscribe(address: string): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const source = { address, capabilities: ["topic"] };
+      const receiver = this.#connection.open_receiver({ source });
+      receiver.on("receiver_open", () => resolve());
+      receiver.on("receiver_error", () => reject(new Error(`Cannot subscribe to '${address}'`)));
+    });
+  }
+
   /**
    * Calls an operation of the Artemis management API, and returns the reply's body.
    *

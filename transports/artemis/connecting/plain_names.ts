@@ -27,6 +27,11 @@ export function isAnycast({ routingType }: QueueSettings): boolean {
   return routingType === "ANYCAST";
 }
 
+/** Returns true for a queue that is deleted when its consumer leaves. */
+export function isTemporary({ temporary }: QueueSettings): boolean {
+  return String(temporary) === "true";
+}
+
 /** An address is a topic if it has queues, and all of them are subscriptions (multicast). */
 export function isTopic(queues: readonly QueueSettings[]): boolean {
   return queues.length > 0 && !queues.some(isAnycast);
@@ -44,7 +49,7 @@ export async function findNameProblem(
   queues: readonly QueueSettings[],
   source?: string,
 ): Promise<string | undefined> {
-  const durable = queues.filter((queue) => !isAnycast(queue) && `${queue["temporary"]}` !== "true");
+  const durable = queues.filter((queue) => !isAnycast(queue) && !isTemporary(queue));
   // Dead letters from older releases name only the address, so redriving one may have added an
   // anycast queue to a topic. Such a topic is still recognized if `source` is named after one of
   // its subscriptions, as `billing.dlq` is after `billing`.

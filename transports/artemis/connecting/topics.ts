@@ -20,6 +20,7 @@ import {
   addressOf,
   findNameProblem,
   isAnycast,
+  isTemporary,
   isTopic,
   queuesOn,
   topicProblem,
@@ -106,7 +107,9 @@ export class Topics {
     if (isTopic(queues)) this.watch(queue);
     if (queues.some(({ name }) => queue === `${address}::${name}`)) return true;
     const isPlain = queue === address;
-    const problem = isPlain && await findNameProblem(this.#management, queue, queues, source);
+    // Someone who merely watches an address must not block the dead letters and moves to its queue.
+    const lasting = queues.filter((row) => isAnycast(row) || !isTemporary(row));
+    const problem = isPlain && await findNameProblem(this.#management, queue, lasting, source);
     if (problem) return refuse(problem);
     // A full listing may be incomplete, so the queue may still exist.
     if (queues.some(isAnycast) || queues.length >= MAX_QUEUES) return false;

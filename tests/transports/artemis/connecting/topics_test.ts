@@ -175,6 +175,27 @@ brokerTest(
 );
 
 brokerTest(
+  "a temporary subscriber blocks no dead letter or redrive to an address that also has anycast routing",
+  async (fixture) => {
+    const { peer } = fixture;
+    const [dead, target] = [`watched.${fixture.dead}`, `watched.${fixture.queue}`];
+    for (const address of [dead, target]) {
+      await peer.manage("broker", "createAddress", address, "ANYCAST,MULTICAST");
+      await peer.subscribe(address);
+    }
+    const options = { queue: `work.${fixture.queue}`, deadLetter: { queue: dead }, maxAttempts: 1 };
+    const { bq, seen } = fixture.client(options);
+    bq.handle(SAMPLE_URN, () => Promise.reject(new Error("the ledger is down")));
+    await bq.publish(SAMPLE_URN, {});
+    void bq.run().catch(() => {});
+    await seen.waitFor("deadLettered");
+
+    await redrive(fixture.client().bq, dead, { toQueue: target });
+    assert.equal((await bq.size(target)).ready, 1);
+  },
+);
+
+brokerTest(
   "a cancelable publish to a topic is refused, and stores no timer",
   async (fixture, topic) => {
     const { bq } = fixture.client({ companion: memoryCompanion() });

@@ -96,6 +96,23 @@ const callsNextTwice: Plugin = {
   name: "twice",
   handle: (_, next) => next().catch(() => next()),
 };
+const convertsId: Plugin = {
+  name: "ids",
+  handle(ctx, next): Promise<void> {
+    const data = ctx.data as JsonObject;
+    return next({ ...data, id: new OrderId(data["id"]) });
+  },
+};
+
+class OrderId {
+  readonly value: unknown;
+  constructor(value: unknown) {
+    this.value = value;
+  }
+  toString(): string {
+    return `order-${this.value}`;
+  }
+}
 
 const IDEMPOTENCY_SETUPS: readonly [what: string, plugins: () => Plugin[], runs: number][] = [
   ["an encrypted field", () => [byEmail(), encryption()], 0],
@@ -103,6 +120,13 @@ const IDEMPOTENCY_SETUPS: readonly [what: string, plugins: () => Plugin[], runs:
   ["an encrypted field, outside another", () => [byEmail(), byId(), encryption()], 0],
   ["the envelope", () => [once((_, ctx) => ctx.envelope.data["email"]), encryption()], 0],
   ["an unencrypted field", () => [byId(), encryption()], 1],
+  ["an unencrypted field that becomes an instance", () => [byId(), convertsId, encryption()], 1],
+  ["a middleware's instance", () => [convertsId, byId(), encryption()], 1],
+  [
+    "an instance and an encrypted field",
+    () => [convertsId, once((data) => `${data["id"]}:${data["email"]}`), encryption()],
+    0,
+  ],
   ["a decrypted field", () => [encryption(), byEmail()], 1],
 ];
 

@@ -34,7 +34,11 @@ export interface EncodedMessage {
   readonly record?: Pick<Outgoing, "recordOf" | "verbatim" | "from">;
 }
 
-/** A message that `publishInto` has just encoded. */
+/**
+ * A message that `publishInto` has just encoded.
+ *
+ * @internal
+ */
 export interface NewMessage extends EncodedMessage {
   /** The URN in the body. */
   readonly urn: string;

@@ -178,7 +178,9 @@ for (const canceller of ["near", "far"] as const) {
     );
     // Another process's cancel takes effect within two round trips and 10 ms.
     const marginMs = canceller === "far" ? 2 * TRIP_MS + 10 : 0;
-    void cancels.then(() => marginMs > 0 && scene.clock.sleep(marginMs)).then(() => gate.resolve());
+    void cancels.then(() => marginMs > 0 ? scene.clock.sleep(marginMs) : undefined).then(() =>
+      gate.resolve()
+    );
     await scene.clock.advance(10_000);
 
     assert.equal(scene.started.length, 100 + SLOTS);

@@ -20,12 +20,17 @@ local expiry = redis.pcall('PEXPIRETIME', key)
 if type(expiry) == 'number' then
   if expiry == -2 and count == 0 and pause == 0 then return { 0, max, 0 } end
   if expiry < 0 then
+    -- Any expiry reveals the time. These are the commands of the write below, so that a user with
+    -- rights for single commands needs no others.
+    local distant = 9000000000000
     redis.pcall('HDEL', key, '')
-    redis.call('HSETNX', key, 'used', 0)
-    redis.call('PEXPIRE', key, per + 60000)
-    expiry = redis.call('PEXPIRETIME', key)
+    if expiry == -2 then redis.call('HSET', key, 'used', 0) end
+    redis.call('PEXPIREAT', key, distant)
+    now = distant - redis.call('PTTL', key)
+    redis.call('PEXPIREAT', key, now + per + 60000)
+  else
+    now = expiry - redis.call('PTTL', key)
   end
-  now = expiry - redis.call('PTTL', key)
 else
   local time = redis.pcall('TIME')
   if not time[1] then

@@ -34,6 +34,7 @@ import {
   NO_RECORD,
   noJobs,
   noneFound,
+  otherPartsLabel,
   partCounts,
   progressOf,
   retryLine,
@@ -315,13 +316,17 @@ function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
     ...ID_COLUMNS,
     ...partsColumns(cancelledParts),
   ]);
-  printParts("Unfinished or nested parts", otherParts, job.otherPartCount, [
+  printParts(`Parts that are ${otherPartsLabel(job)}`, otherParts, job.otherPartCount, [
     ...ID_COLUMNS,
     STATE,
     PROGRESS,
   ]);
-  const nestedPart = [...failedParts, ...cancelledParts, ...otherParts].find(({ parts }) => parts);
-  if (nestedPart) out.note(`To see a part's own parts: ${programName} jobs show ${nestedPart.id}`);
+  const nested = [...failedParts, ...cancelledParts, ...otherParts].filter(({ parts }) => parts);
+  const withFailures = nested.find(({ parts }) => parts!.failed);
+  if (nested.length > 0) {
+    const what = withFailures ? "the errors of a part's own parts" : "a part's own parts";
+    out.note(`To see ${what}: ${programName} jobs show ${(withFailures ?? nested[0]!).id}`);
+  }
   // For each queue with a failed job or part, suggest a command that shows one of its dead letters.
   const failures = [job, ...failedParts]
     .filter((job) => job.state === "failed" && job.queue && !wasDropped(job));
@@ -331,7 +336,10 @@ function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
     out.note(`To see a dead letter: ${programName} dlq show ${dlq} --where ${shellFilter(where)}`);
   }
   if (wasDropped(job)) out.note("To run the job, publish it again. A drop leaves no dead letter.");
-  else if (state === "failed") out.note(`To retry the job: ${retryLine(programName, job)}`);
+  else if (state === "failed") {
+    const what = job.failedAncestorId ? "it with the failed job that it is part of" : "the job";
+    out.note(`To retry ${what}: ${retryLine(programName, job)}`);
+  }
 }
 
 async function runCancel(session: Session, id: string, options: WriterOptions): Promise<void> {

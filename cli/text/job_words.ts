@@ -102,6 +102,12 @@ export function partCounts({ parts, cancelledPartCount }: JobDetails): string | 
   return `${number(parts.ended)} of ${number(parts.total)} parts finished${failed}${cancelled}`;
 }
 
+/** Describes the listed `otherParts`. A finished part is listed only if it has parts. */
+export function otherPartsLabel({ otherParts = [] }: JobDetails): string {
+  if (otherParts.every(isUnfinished)) return "unfinished";
+  return `${otherParts.some(isUnfinished) ? "unfinished or " : ""}finished with nested parts`;
+}
+
 /** Combines `partCounts` and `progressOf`; undefined if the job has neither. */
 export function jobProgress(job: JobDetails): string | undefined {
   return [partCounts(job), progressOf(job)].filter(Boolean).join(", ") || undefined;
@@ -121,12 +127,17 @@ export function cancelEffect({ state, parts }: FoundJob): string {
     ? "The handler's signal will be aborted. Work that is already done will not be rolled back."
     : "The job will not run.";
   return unfinishedParts > 0
-    ? `${jobEffect} This also cancels ${counted(unfinishedParts, "unfinished part")}.`
+    ? `${jobEffect} This also cancels ${counted(unfinishedParts, "unfinished part")}, ` +
+      "including any nested parts, at every level."
     : jobEffect;
 }
 
-/** Returns the command line that retries a job. `--` stops an id from being read as an option. */
-export function retryLine(programName: string, { id }: FoundJob): string {
+/**
+ * Returns the command line that retries a job. For a part it names the topmost failed job, which
+ * would otherwise stay failed. `--` stops an id from being read as an option.
+ */
+export function retryLine(programName: string, job: JobDetails): string {
+  const id = job.failedAncestorId ?? job.id;
   return `${programName} jobs retry ${id.startsWith("-") ? "-- " : ""}${shellWord(id)}`;
 }
 

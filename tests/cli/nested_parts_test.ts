@@ -26,16 +26,20 @@ interface Book {
   readonly pageId: string;
 }
 
-/** Runs the job `book` until its chapter has this state. The page fails, or waits without a worker. */
-function bookTest(title: string, state: "waiting" | "failed", run: (book: Book) => Promise<void>) {
+/** Runs the job `book` until it has this state. The page ends, or waits without a worker. */
+function bookTest(
+  title: string,
+  state: "waiting" | "failed" | "done",
+  run: (book: Book) => Promise<void>,
+) {
   test(title, async () => {
     const crew = new Crew();
     try {
       const bq = crew.client("web-1", { maxAttempts: 1 });
-      const page = { message: PAGE, data: {}, queue: state === "failed" ? "orders" : "pages" };
+      const page = { message: PAGE, data: {}, queue: state === "waiting" ? "pages" : "orders" };
       const jobs = new Jobs(bq).handle(BOOK, () => {})
         .handle(CHAPTER, () => {}, { after: () => [page] })
-        .handle(PAGE, () => Promise.reject(new Error("smudged")));
+        .handle(PAGE, () => state === "done" ? undefined : Promise.reject(new Error("smudged")));
       await jobs.publish(BOOK, {}, { messageId: "book", after: [{ message: CHAPTER, data: {} }] });
       void bq.run();
       const chapterId = (await jobs.parts("book"))[0]!.id;
@@ -53,7 +57,7 @@ for (
   const { state, chapterRow } of [
     {
       state: "waiting",
-      chapterRow: /nested parts\n.*\n.*:chapter +waiting +0 of 1 parts finished/,
+      chapterRow: /Parts that are unfinished\n.*\n.*:chapter +waiting +0 of 1 parts finished/,
     },
     { state: "failed", chapterRow: /Failed parts\n.* PARTS .*\n.*:chapter +1 / },
   ] as const
@@ -64,7 +68,8 @@ for (
 
     const { stdout, stderr } = await show("book");
     assert.match(stdout, chapterRow);
-    assert.match(stderr, RegExp(`To see a part's own parts: bq jobs show ${chapterId}`));
+    const errors = state === "failed" ? "the errors of " : "";
+    assert.match(stderr, RegExp(`To see ${errors}a part's own parts: bq jobs show ${chapterId}`));
     assert.match(
       (await show(chapterId)).stdout,
       RegExp(`Part of +book\n.*${pageId} +${PAGE}`, "s"),
@@ -96,3 +101,31 @@ bookTest(
     );
   },
 );
+
+bookTest("a failed page suggests retrying its book", "failed", async ({ crew, pageId }) => {
+  assert.match((await crew.bq(`jobs show ${pageId}`)).stderr, /part of: bq jobs retry book$/m);
+  const pageText = async (write: boolean): Promise<string> => {
+    const visit = new Visit({ write }, memory(), { companion: crew.companion("inspector") });
+    return visibleText(await visit.get(`/jobs?id=${pageId}`));
+  };
+  assert.match(await pageText(false), /bq jobs retry book /);
+  assert.match(await pageText(true), /Retry the whole job Retry only this part/);
+});
+
+bookTest("a cancel plan mentions nested parts", "waiting", async ({ crew }) => {
+  const { stdout } = await crew.bq("jobs cancel book --dry-run");
+  assert.match(stdout, /1 unfinished part, including any nested parts/);
+});
+
+bookTest("the parts of a done book are not called unfinished", "done", async ({ crew }) => {
+  assert.match((await crew.bq("jobs show book")).stdout, /^Parts that are finished with nested/m);
+  const visit = new Visit({}, memory(), { companion: crew.companion("inspector") });
+  assert.match(visibleText(await visit.get("/jobs?id=book")), /1 finished with nested parts/);
+});
+
+bookTest("bq workers says that a timer without a worker is due", "waiting", async ({ crew }) => {
+  await crew.timer(1, 1, "unserved");
+  await eventually(async () =>
+    /^unserved .*oldest timer is already due/m.test((await crew.bq("workers unserved")).stdout)
+  );
+});

@@ -22,6 +22,12 @@ import { browseConsentPrompt, layout } from "./layout.ts";
 /** Renders the button that retries a job or its failed parts, if the inspector may write. */
 export function retryButton(site: Site, job: JobDetails): Html | undefined {
   if (!canRetry(job)) return undefined;
+  if (job.failedAncestorId) {
+    return html`
+      ${renderRetryButton(site, { id: job.failedAncestorId }, "Retry the whole job")}
+      ${renderRetryButton(site, { id: job.id }, "Retry only this part")}
+    `;
+  }
   const label = job.state === "failed" ? "Retry" : "Retry the failed parts";
   return renderRetryButton(site, { id: job.id }, label);
 }

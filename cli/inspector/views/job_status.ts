@@ -12,6 +12,7 @@ import {
   canRetry,
   filterOf,
   isUnfinished,
+  otherPartsLabel,
   partCounts,
   progressOf,
   retryLine,
@@ -191,7 +192,7 @@ function partsTable(
   const title = [
     failedParts.length > 0 && countPrefix + countWithNoun(failedCount, "failed part"),
     cancelledParts.length > 0 && countWithNoun(cancelledParts.length, "cancelled part"),
-    otherParts.length > 0 && countWithNoun(otherParts.length, "unfinished or nested part"),
+    otherParts.length > 0 && `${formatCount(otherParts.length)} ${otherPartsLabel(job)}`,
   ].filter(Boolean).join(", ");
   const rows = items.map((part) =>
     html`

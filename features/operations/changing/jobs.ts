@@ -39,6 +39,7 @@ import { dueTimesOf, waitsSince } from "../reading/job_times.ts";
 import { queueList } from "../reading/queues.ts";
 import { untilAborted } from "../reading/timers.ts";
 import { workersIn } from "../reading/workers.ts";
+import { DROPPED_ERROR } from "./dropped_jobs.ts";
 
 /**
  * A job's status, with details from its worker, its parent and its parts.
@@ -60,6 +61,8 @@ export interface JobDetails extends FoundJob {
   readonly worker?: string;
   /** The id of the parent job, if this job is a part. Only `findJob` sets it. */
   readonly parentId?: string;
+  /** For a failed part: the topmost failed job above it that can be retried. Set by `findJob`. */
+  readonly failedAncestorId?: string;
   /** The first 50 failed parts, if this job has parts. Only `findJob` sets it. */
   readonly failedParts?: readonly JobDetails[];
   /**
@@ -178,10 +181,20 @@ export async function findJob(
       if (otherParts.length < maxParts) otherParts.push(toDetails(id, part));
     }
   }
+  let failedAncestorId: string | undefined;
+  const seenIds = new Set<string>();
+  for (let nextId = parentId; state === "failed" && nextId && !seenIds.has(nextId);) {
+    seenIds.add(nextId);
+    const ancestor = await readVisible(nextId);
+    if (ancestor?.error?.message === DROPPED_ERROR) break;
+    if (ancestor?.state === "failed") failedAncestorId = nextId;
+    nextId = ancestor?.parentId;
+  }
   const [job] = await describeJobs(records, [[id, record]], runs, signal);
   return {
     ...job!,
     ...(await readVisible(parentId) && { parentId: parentId! }),
+    ...(failedAncestorId && { failedAncestorId }),
     ...(group && { failedParts }),
     ...(cancelledPartCount > 0 && { cancelledParts, cancelledPartCount }),
     ...(otherPartCount > 0 && { otherParts, otherPartCount }),

@@ -571,7 +571,10 @@ function fallbackStatus(facts: Facts): QueueStatus {
     .filter(Boolean).join(" or ");
   const state = uncounted ? "unknown" : "idle";
   if (delayed > 0) {
-    const reason = `${formatWaiting(delayed)} for a retry or a delay. ${workerText}`;
+    const cause = facts.overdueMs > 0 && live.length === 0
+      ? "in the companion, and the oldest timer is already due"
+      : "for a retry or a delay";
+    const reason = `${formatWaiting(delayed)} ${cause}. ${workerText}`;
     return { state, label: "waiting", reason };
   }
   if (uncounted) {

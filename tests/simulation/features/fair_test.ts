@@ -90,11 +90,11 @@ test("a message may run again if its worker is killed before it withdraws a retr
 });
 
 test("a message may wait in the line while its tenant keeps reaching its cap on every worker", async () => {
-  const { seen } = await expectGreen(2_500_042, "features");
+  const { seen } = await expectGreen(2_500_298, "features");
   assert.ok(seen.has("line waits behind a busy key"), "the seed no longer produces this situation");
 });
 
-test("a worker that stops while the line is full may requeue its buffer, although SQS counts that", async () => {
-  const { seen } = await expectGreen(2_500_232, "features");
+test("a worker that stops while the line is full may requeue its buffer, although the broker counts that", async () => {
+  const { seen } = await expectGreen(2_500_631, "features");
   assert.ok(seen.has("line full at a stop"), "the seed no longer produces this situation");
 });

@@ -15,6 +15,7 @@ import {
   defineTransport,
   type Driver,
   type DriverAdmin,
+  type Outgoing,
   type Peeked,
   type PeekOptions,
   type PublishFunction,
@@ -174,7 +175,10 @@ export function redis(
       ...companionSupport(config),
       checkName(queue, message) {
         layoutOf(queue);
-        if (message !== undefined && layout === legacy) refuseBinaryWithHeaders(queue, message);
+        if (message === undefined || layout !== legacy) return;
+        // The message is about to become a timer, so judge it by how it was published.
+        const { timer: _timer, ...published } = message as Outgoing;
+        refuseBinaryWithHeaders(queue, published);
       },
       ownCompanion: () => Promise.resolve(config).then(ownCompanion),
     },

@@ -171,7 +171,7 @@ test("the commands in the README's 'Operate it' section succeed, and redrive one
     readFileSync(new URL("README.md", root), "utf8"),
   )!;
   const shop = new Shop();
-  for (const [, line] of section.matchAll(/^bq (\w[^#\n]*)/gm)) {
+  for (const [, line] of section.matchAll(/^deno task bq (\w[^#\n]*)/gm)) {
     const args = line!.trim().replaceAll("'", "").split(" ")
       .map((word) => word.replace("../bq/", fileURLToPath(root)));
     assertExitCode(await shop.bq(args, { columns: 80, stdin: "y\n" }));

@@ -90,7 +90,7 @@ test("a message may run again if its worker is killed before it withdraws a retr
 });
 
 test("a message may wait in the line while its tenant keeps reaching its cap on every worker", async () => {
-  const { seen } = await expectGreen(2_500_298, "features");
+  const { seen } = await expectGreen(2_003_395, "features");
   assert.ok(seen.has("line waits behind a busy key"), "the seed no longer produces this situation");
 });
 

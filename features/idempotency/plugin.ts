@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isWorkerContext } from "../../runtime/api/context.ts";
 import { markBuiltInMiddleware, type Middleware, type Plugin } from "../../runtime/api/plugin.ts";
 import { repeatCheck } from "../../runtime/api/repeated_plugins.ts";
 import { runWithClaim } from "./claims.ts";
@@ -75,8 +76,12 @@ export function idempotent(store: ClaimingStore, options: IdempotentOptions = {}
   const handle: Middleware = markBuiltInMiddleware((ctx, next) => {
     try {
       const { key } = settings;
+      const identity = identify(ctx, key);
+      if (key && isWorkerContext(ctx) && !identity!.id.includes(ctx.messageId)) {
+        ctx["~run"].hasSharedKey = true;
+      }
       const work = (): Promise<void> => key ? withKeyCheck(ctx, key, next) : next();
-      return runWithClaim(store, settings, ctx, identify(ctx, key), work, handle);
+      return runWithClaim(store, settings, ctx, identity, work, handle);
     } catch (error) {
       // The option `key` has failed, and a middleware reports a failure by rejecting.
       return Promise.reject(error);

@@ -97,6 +97,12 @@ export class Splitter {
     if ((ctx.delivery.route ?? written.urn) !== written.urn) {
       return "the broker routed it by another URN than the one in its body";
     }
+    // The mark follows the handler, so it could not keep a duplicate from running its own parts.
+    if (ctx["~run"].hasSharedKey) {
+      return "the 'key' of idempotent() does not contain its id, so a duplicate with another id " +
+        "would run parts too. Publish it with that key as its 'messageId', or let 'key' return " +
+        "ctx.messageId for this URN";
+    }
     return isTaken(run, run.storedJob.record) ? TAKEN : undefined;
   }
 

@@ -208,6 +208,7 @@ export interface ContextParts {
     checkKeys: KeyCheck | undefined;
     hasMark: boolean;
     isListingParts: boolean;
+    hasSharedKey: boolean;
     unfinishedTransactions: number;
     readonly permits?: { holdDuring(call: unknown): void } | undefined;
     outermostMiddleware: object | undefined;

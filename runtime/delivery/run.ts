@@ -65,6 +65,8 @@ export class Run {
   hasMark = false;
   /** True while a job's `after` runs. The message must not be marked before its handler has run. */
   isListingParts = false;
+  /** True if `idempotent` treats messages with other ids as duplicates of this one. */
+  hasSharedKey = false;
   /** How many calls of `withTransaction` are in progress, or have failed after an abort. */
   unfinishedTransactions = 0;
   /** True if this run counts towards a rate limit. */

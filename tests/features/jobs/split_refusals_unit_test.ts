@@ -8,6 +8,8 @@
  * @portable long
  */
 
+import type { HandlerContext } from "@bq/core";
+import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 import type { JobHandleOptions } from "@bq/core/jobs";
 import type { Transport } from "@bq/core/transport";
 import { receiveMessages } from "@bq/core/webhook";
@@ -65,6 +67,43 @@ test("a job that a webhook delivers is refused", () =>
     assert.equal(state, "failed");
     assert.match(error!.message, /webhook/);
     assert.deepEqual(documents.runs, { splits: 0, pages: 0, joins: 0 });
+  }));
+
+/** Deduplicates documents by their name, and every other message by its id. */
+function byDocumentName(ctx: HandlerContext): string {
+  return ctx.urn === DOCUMENT ? `document:${(ctx.data as { name: string }).name}` : ctx.messageId;
+}
+
+test("a job is refused if its idempotency key does not contain its id", () =>
+  withJobs({}, async (fixture) => {
+    fixture.bq.use(idempotent(new InMemoryStore(), { key: byDocumentName }));
+    const documents = handleDocuments(fixture.jobs);
+    await fixture.jobs.publish(DOCUMENT, { name: "a", pages: 2 });
+    await work(fixture);
+    await assertRefused(fixture, documents, /'key' of idempotent\(\).*'messageId'/);
+    assert.equal(documents.runs.splits, 0);
+  }));
+
+test("two publishes with their idempotency key as the id run one list of parts", () =>
+  withJobs({}, async (fixture) => {
+    const { bq, jobs } = fixture;
+    bq.use(idempotent(new InMemoryStore(), { key: byDocumentName }));
+    const { runs } = handleDocuments(jobs);
+    await bq.publish(DOCUMENT, { name: "a", pages: 2 }, { messageId: "document:a" });
+    await bq.publish(DOCUMENT, { name: "a", pages: 2 }, { messageId: "document:a" });
+    await work(fixture);
+    assert.deepEqual((await jobs.status("document:a"))?.result, [1, 2]);
+    assert.deepEqual(runs, { splits: 1, pages: 2, joins: 1 });
+  }));
+
+test("a job is split if its idempotency key adds the queue to its id", () =>
+  withJobs({}, async (fixture) => {
+    const { bq, jobs } = fixture;
+    bq.use(idempotent(new InMemoryStore(), { key: (ctx) => `${ctx.queue}:${ctx.messageId}` }));
+    handleDocuments(jobs);
+    const id = await jobs.publish(DOCUMENT, { pages: 2 });
+    await work(fixture);
+    assert.deepEqual((await jobs.status(id))?.result, [1, 2]);
   }));
 
 test("a job from a schedule with overlap is refused", () =>

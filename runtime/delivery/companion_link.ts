@@ -72,6 +72,8 @@ export interface CompanionWorker {
   isIsolating(): boolean;
   /** Returns true while a rate limit keeps the next message from starting. */
   isLimited(): boolean;
+  /** Returns true while other workers hold every permit of the total cap, `shared.max`. */
+  awaitsPermits(): boolean;
   /** Returns the remaining time of a pause after a 429. Call it only during such a pause. */
   pauseLeftMs?(): number;
   /** Applies or lifts an operator's pause. */

@@ -80,6 +80,11 @@ export class PermitWaits {
     return this.holder?.isFull(null) === true && this.holder.idle(null) <= 0;
   }
 
+  /** True if other workers hold every permit of the total cap. */
+  get isShutOut(): boolean {
+    return this.isTotalFull && this.#owner.busySlots() === 0;
+  }
+
   /** The counts for `health()`. */
   get counts(): { readonly running: number; readonly waiting: number } {
     const readyCount = this.#env.tally.ready.count - this.#backlog.gatheredCount();

@@ -20,6 +20,7 @@ export function createCompanionView(
     keyOf: (delivery) => manager.keyOf(delivery),
     isIsolating: () => manager.isolation.hasOrAwaitsTurn,
     isLimited: () => manager.load().obstacle === "rateLimit",
+    awaitsPermits: () => manager.backlog.permits?.isShutOut === true,
     pauseLeftMs: () => gate.waitMs,
     hold: (isPausedByOperator) => gate.setOperatorPause(isPausedByOperator),
   };

@@ -74,6 +74,14 @@ export class Demand {
   }
 
   /**
+   * The number of messages to keep buffered for the worker. One that awaits permits keeps none for
+   * later, because the workers with the permits would start other messages before them.
+   */
+  get keepCount(): number {
+    return this.#worker.awaitsPermits() ? this.wanted : Math.max(1, this.wanted + this.ahead);
+  }
+
+  /**
    * True if `perKey`, a key's _cap_, limits how many of its messages the worker gets. It is false
    * with `untilEmpty`, because that worker would mistake a withheld message for an empty queue.
    */

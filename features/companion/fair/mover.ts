@@ -71,12 +71,6 @@ export class Mover {
     return this.#moving !== undefined;
   }
 
-  /** The number of messages to keep in the buffer for the worker. */
-  get keepCount(): number {
-    const { wanted, ahead } = this.#setup.demand;
-    return Math.max(1, wanted + ahead);
-  }
-
   /** Returns false, and starts a backoff, if the line is full or the store fails. */
   async hasRoom(): Promise<boolean> {
     const hasRoom = await this.#setup.line.hasRoom().catch(() => false);
@@ -107,7 +101,7 @@ export class Mover {
     const { held, demand, mayHold } = this.#setup;
     const room = demand.keyRoom();
     const cutoffMs = this.#parts.host.clock.elapsed() - MAX_HOLD_MS;
-    let toKeep = mayHold() ? this.keepCount : 0;
+    let toKeep = mayHold() ? demand.keepCount : 0;
     let bytes = 0;
     // The order matters: `tryAdmit` counts the message against its key, and only a message that fits
     // uses up one of the places to keep.

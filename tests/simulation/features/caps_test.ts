@@ -47,6 +47,10 @@ for (let offset = 0; offset < CAPPED_SEEDS; offset += SEEDS_PER_TEST) {
   );
 }
 
+test("a fair worker without a permit does not hold back a small tenant's message", async () => {
+  await expectGreen(3_000_395, "features");
+});
+
 test("a worker that stops during a write to a cap's record still removes its entry", async () => {
   await expectGreen(3_000_355, "features");
 });

@@ -6,6 +6,7 @@
  */
 
 import { isBytes } from "../../core/bytes.ts";
+import { decodeUtf8Lossy } from "../../core/text.ts";
 import { sqlCodeOf } from "../../internal/util/sql_errors.ts";
 import { hasOneDatabase, type SqlRunner, type SqlValue } from "../../internal/sql/executor.ts";
 import { queryStoreRows } from "../../internal/sql/names.ts";
@@ -106,7 +107,7 @@ export class SqlBatches {
 
 /** Returns a row's `message_id` as text. MySQL returns it as bytes. */
 export function keyOfRow({ message_id: key }: Readonly<Record<string, unknown>>): string {
-  return isBytes(key) ? new TextDecoder().decode(key) : String(key);
+  return isBytes(key) ? decodeUtf8Lossy(key) : String(key);
 }
 
 /** Repeats the last write as padding, so that only a few statement sizes need preparing. */

@@ -125,7 +125,8 @@ export interface PlainCommand {
 export type Command = ScriptCall | PlainCommand;
 
 const encoder: TextEncoder = new TextEncoder();
-const decoder: TextDecoder = new TextDecoder();
+/** `ignoreBOM` keeps a byte order mark, which is part of an id or a queue's name. */
+const decoder: TextDecoder = new TextDecoder("utf-8", { ignoreBOM: true });
 
 /** Returns a reply as a plain `Uint8Array`, never a `Buffer`. Bytes are not copied. */
 export function bytesOf(reply: RedisReply | undefined): Uint8Array {

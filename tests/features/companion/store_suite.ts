@@ -407,6 +407,8 @@ const CASES: Readonly<Record<string, Case>> = {
     // A store must accept 700 characters in a queue name, 400 in an id, and 40 in a version.
     // 8.64e15 is the latest time that a `Date` allows.
     const names = ["q", "Q", "q ", "é", "e", 'a\n"b\\{c}?', "a\0b", "a\\0b", "語".repeat(700)];
+    // The first value of a CSV file often starts with a byte order mark.
+    names.push("\ufeffq");
     const timers = names.map((queue, index) =>
       timer(queue.slice(0, 400), {
         queue,

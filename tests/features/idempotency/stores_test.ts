@@ -57,6 +57,16 @@ for (const { name, ignore, open } of await storesOfFile()) {
     }, { ignore });
 
   testStore(
+    "forget() finds the versions of an id that starts with a byte order mark",
+    async (store) => {
+      await store.remember("\ufeffa@1-x");
+      assert.equal(await store.seen("\ufeffa"), true);
+      await store.forget("\ufeffa");
+      assert.equal(await store.seen("\ufeffa@1-x"), false);
+    },
+  );
+
+  testStore(
     "seen() and forget() apply to an id's versions, but not to keys that only look similar",
     async (store) => {
       const similarKeys = ["a@1", "a1@1-x", "A@1-x", "a@1-x@2-y", "a@shop.example"];

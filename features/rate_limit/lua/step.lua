@@ -17,20 +17,15 @@ local grain, pause = tonumber(ARGV[4]), tonumber(ARGV[5])
 -- the time too.
 local now
 local expiry = redis.pcall('PEXPIRETIME', key)
+if expiry == -2 and count == 0 and pause == 0 then return { 0, max, 0 } end
+if expiry == -2 or expiry == -1 then
+  redis.pcall('HDEL', key, '')
+  if expiry == -2 then redis.call('HSET', key, 'used', 0) end
+  -- A user with rights for single commands may have TIME instead of this one.
+  expiry = redis.pcall('PEXPIRE', key, per + 60000) == 1 and redis.call('PEXPIRETIME', key)
+end
 if type(expiry) == 'number' then
-  if expiry == -2 and count == 0 and pause == 0 then return { 0, max, 0 } end
-  if expiry < 0 then
-    -- Any expiry reveals the time. These are the commands of the write below, so that a user with
-    -- rights for single commands needs no others.
-    local distant = 9000000000000
-    redis.pcall('HDEL', key, '')
-    if expiry == -2 then redis.call('HSET', key, 'used', 0) end
-    redis.call('PEXPIREAT', key, distant)
-    now = distant - redis.call('PTTL', key)
-    redis.call('PEXPIREAT', key, now + per + 60000)
-  else
-    now = expiry - redis.call('PTTL', key)
-  end
+  now = expiry - redis.call('PTTL', key)
 else
   local time = redis.pcall('TIME')
   if not time[1] then

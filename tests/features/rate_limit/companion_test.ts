@@ -201,14 +201,18 @@ for (const { name, ignore, url, open } of databases) {
   );
 }
 
-test("the first use of a limit needs no other write commands than a later one", async () => {
-  const { store } = createStore(await createRedisUser(`${ACL_RULES} -hsetnx -pexpire`));
-  const name = tableName();
-  const take = async (): Promise<number> =>
-    (await store.rateLimits().take(name, { count: 1, max: 1, perMs: HOUR_MS })).taken;
-  try {
-    assert.deepEqual([await take(), await take()], [1, 0]);
-  } finally {
-    await store.close();
-  }
-}, { ignore: noRedis });
+test(
+  "a user who may run TIME needs no other write commands for a limit's first use than for a later one",
+  async () => {
+    const { store } = createStore(await createRedisUser(`${ACL_RULES} -hsetnx -pexpire +time`));
+    const name = tableName();
+    const take = async (): Promise<number> =>
+      (await store.rateLimits().take(name, { count: 1, max: 1, perMs: HOUR_MS })).taken;
+    try {
+      assert.deepEqual([await take(), await take()], [1, 0]);
+    } finally {
+      await store.close();
+    }
+  },
+  { ignore: noRedis },
+);

@@ -44,7 +44,7 @@ export function checkKeyIsClear(
   }
   // Decryption works on a copy, in which an instance that a middleware has added loses its class.
   const keyOfCopy = orUndefined(() => keyOf(structuredClone(encrypted)));
-  if (clearKey !== undefined && keyOfCopy === clearKey) return true;
+  if (keyOfCopy === clearKey) return true;
   throw new DependencyError(
     `Cannot handle '${urn}': ${option} reads an encrypted field, and sees only ciphertext, which ` +
       "differs in every message; take the key from an unencrypted field",

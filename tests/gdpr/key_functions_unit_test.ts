@@ -112,6 +112,9 @@ class OrderId {
   toString(): string {
     return `order-${this.value}`;
   }
+  toCode(): string {
+    return Number(this.value).toString(16);
+  }
 }
 
 const IDEMPOTENCY_SETUPS: readonly [what: string, plugins: () => Plugin[], runs: number][] = [
@@ -122,6 +125,11 @@ const IDEMPOTENCY_SETUPS: readonly [what: string, plugins: () => Plugin[], runs:
   ["an unencrypted field", () => [byId(), encryption()], 1],
   ["an unencrypted field that becomes an instance", () => [byId(), convertsId, encryption()], 1],
   ["a middleware's instance", () => [convertsId, byId(), encryption()], 1],
+  [
+    "a method of a middleware's instance",
+    () => [convertsId, once((data) => (data["id"] as unknown as OrderId).toCode()), encryption()],
+    1,
+  ],
   [
     "an instance and an encrypted field",
     () => [convertsId, once((data) => `${data["id"]}:${data["email"]}`), encryption()],

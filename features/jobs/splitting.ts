@@ -100,8 +100,8 @@ export class Splitter {
     // The mark follows the handler, so it could not keep a duplicate from running its own parts.
     if (ctx["~run"].hasSharedKey) {
       return "the 'key' of idempotent() does not contain its id, so a duplicate with another id " +
-        "would run parts too. Publish it with that key as its 'messageId', or let 'key' return " +
-        "ctx.messageId for this URN";
+        "would run parts too. Let 'key' return ctx.messageId for this job and its parts, and " +
+        "publish duplicates with the same 'messageId'";
     }
     return isTaken(run, run.storedJob.record) ? TAKEN : undefined;
   }

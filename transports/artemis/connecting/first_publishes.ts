@@ -4,7 +4,8 @@
  *
  * A name is allowed if a divert or a queue on a wildcard address takes its messages, and also if
  * the management API cannot tell. A name that has its queue costs one query. If the broker is too
- * full to accept that query, the name is checked again at its next message.
+ * full to accept that query, the name is checked again at its next message. If the query fails
+ * otherwise, as while the broker stops, it is checked again on the next connection.
  *
  * @module
  */
@@ -22,11 +23,14 @@ const MAX_WAIT_MS = 2_000;
 /** Maximum number of names whose check is remembered. The oldest are evicted. */
 const MAX_NAMES = 10_000;
 
-/** `due`: a publish awaits the check. An error is a late refusal, which the next publish gets. */
-type NameState = "due" | "allowed" | Error;
+/**
+ * `due`: a publish awaits the check. `unknown`: the name is allowed until the connection is lost.
+ * An error is a late refusal, which the next publish gets.
+ */
+type NameState = "due" | "allowed" | "unknown" | Error;
 
-/** The result of a check. An error is a refusal, and `brokerFull` means that nothing is known. */
-type Verdict = "allowed" | "brokerFull" | Error;
+/** The result of a check. An error is a refusal. `unknown` and `brokerFull` mean that it failed. */
+type Verdict = "allowed" | "unknown" | "brokerFull" | Error;
 
 /** The checks of one transport. */
 export class FirstPublishes {
@@ -41,6 +45,12 @@ export class FirstPublishes {
     this.#management = management;
     this.#connection = connection;
     this.#clock = clock;
+    connection.watch({ down: () => this.#scheduleUnknownNames() });
+  }
+
+  #scheduleUnknownNames(): void {
+    const names = [...this.#states].filter(([, state]) => state === "unknown");
+    for (const [name] of names) this.#states.set(name, "due");
   }
 
   /** Announces a new message. Retries are not announced, so they cause no check. */
@@ -50,8 +60,9 @@ export class FirstPublishes {
 
   /** Returns true if messages must wait for `check` before they are sent to this name. */
   needsCheck(name: string): boolean {
-    const state = this.#states.get(name) ?? "allowed";
-    return state !== "allowed" && this.#connection.up && !this.#management.isUnavailable;
+    const state = this.#states.get(name);
+    const isDue = state === "due" || state instanceof Error;
+    return isDue && this.#connection.up && !this.#management.isUnavailable;
   }
 
   /**
@@ -76,17 +87,17 @@ export class FirstPublishes {
     const state = this.#states.get(name);
     const pending = state instanceof Error ? Promise.resolve(state) : this.#findVerdict(name);
     const isInTime = await sleep(this.#clock, MAX_WAIT_MS, pending);
-    const verdict = isInTime ? await pending : "allowed";
-    if (verdict !== "allowed") {
+    const verdict = isInTime ? await pending : "unknown";
+    if (verdict !== "allowed" && verdict !== "unknown") {
       // Forget the name, so that its next message is checked. The broker may be fixed by then.
       this.#states.delete(name);
       return verdict === "brokerFull" ? undefined : verdict;
     }
     // After a lost connection, the check is repeated on the next one.
-    if (this.#connection.up) this.#states.set(name, "allowed");
+    if (this.#connection.up) this.#states.set(name, verdict);
     void pending.then((lateVerdict) => {
       if (lateVerdict === "brokerFull") this.#states.delete(name);
-      else if (lateVerdict !== "allowed") this.#states.set(name, lateVerdict);
+      else if (lateVerdict !== "unknown") this.#states.set(name, lateVerdict);
     });
     return undefined;
   }
@@ -100,7 +111,7 @@ export class FirstPublishes {
       const isForwarded = divertTargets.length > 0 || await this.#matchesWildcardQueue(name);
       return isForwarded ? "allowed" : new Error(problem);
     } catch (error) {
-      return isFull(error) ? "brokerFull" : "allowed";
+      return isFull(error) ? "brokerFull" : "unknown";
     }
   }
 

@@ -27,12 +27,10 @@ import type { StoredTimer } from "../store/store.ts";
 import type { Timer } from "../timers/timer.ts";
 import type { Demand } from "./demand.ts";
 import { LEASE_MS, type Line, type LineParts, MAX_BATCH_SIZE } from "./line.ts";
+import { MAX_PATIENCE_MS, Patience } from "./patience.ts";
 import { Picker } from "./picker.ts";
 import type { Key } from "./turns.ts";
 import { Upkeep } from "./upkeep.ts";
-
-/** If receives get nothing for this long, other consumers must have taken the released messages. */
-const TAKEN_BY_OTHERS_AFTER_MS = 100;
 
 const EMPTY_LINE_BACKOFF_MS = 250;
 const FAILURE_BACKOFF_MS = 1_000;
@@ -71,6 +69,7 @@ export class Feeder {
   readonly #demand: Demand;
   readonly #worker: CompanionWorker;
   readonly #picker: Picker;
+  readonly #patience: Patience = new Patience();
   readonly #onReleaseFinished: () => void;
   /** Fingerprints of the most recently released bodies, oldest first. */
   readonly #releasedFingerprints: Set<number> = new Set();
@@ -111,6 +110,15 @@ export class Feeder {
     this.#picker.expectOnly(count);
   }
 
+  /**
+   * How long receives may get nothing before the released messages count as taken by others. Full
+   * and slow keys leave receives empty too, so under them this time never shrinks.
+   */
+  get patienceMs(): number {
+    if (this.#demand.filtersDeliveries || !this.#line.hasWaiting) return MAX_PATIENCE_MS;
+    return this.#patience.msAt(this.#parts.host.clock.elapsed(), this.#meanReleaseMs);
+  }
+
   /** Returns true if this worker has just released this body, and then forgets the body. */
   takeIfJustReleased(body: Uint8Array): boolean {
     if (this.#releasedFingerprints.size === 0) return false;
@@ -123,6 +131,7 @@ export class Feeder {
    */
   arrived(count: number): void {
     this.ahead = Math.max(0, this.ahead - count);
+    if (count > 0) this.#patience.onArrival();
   }
 
   /** Starts a release if the worker needs more messages than are in transit or buffered for it. */
@@ -133,11 +142,10 @@ export class Feeder {
     const aheadMs = Math.max(MIN_AHEAD_MS, RELEASES_AHEAD * this.#meanReleaseMs);
     const targetAhead = Math.min(ahead, Math.max(MIN_AHEAD_MESSAGES, Math.floor(pace * aheadMs)));
     const nowMs = clock.elapsed();
-    if (
-      this.ahead > 0 &&
-      Math.min(unservedMs, nowMs - this.#lastReleaseAtMs) >= TAKEN_BY_OTHERS_AFTER_MS
-    ) {
+    const waitedMs = Math.min(unservedMs, nowMs - this.#lastReleaseAtMs);
+    if (this.ahead > 0 && waitedMs >= this.patienceMs) {
       this.ahead = 0;
+      this.#patience.onGiveUp(nowMs, waitedMs);
       // Full keys must not delay the next claim now, or this worker's slots would stay idle
       // whenever the broker prefers another worker.
       this.#picker.cancelGap();

@@ -36,7 +36,7 @@ import { type Line, type LineParts, MAX_BATCH_BYTES, MAX_BATCH_SIZE } from "./li
 import type { Lines } from "./lines.ts";
 import { Mover } from "./mover.ts";
 
-/** The interval of the periodic work in `#tickWhileNeeded`. */
+/** The longest interval of the periodic work in `#tickWhileNeeded`. */
 const TICK_MS = 100;
 
 /** The minimum time between two probes for a backlog. */
@@ -330,7 +330,7 @@ export class Intake {
     const { signal, end: detachSignal } = firstOf([receiving, this.#closed.signal]);
     this.#isTicking = true;
     while (this.#isFair || line.isActive || line.totals.hasUnsent) {
-      await sleep(this.#services.host.clock, TICK_MS, signal);
+      await sleep(this.#services.host.clock, Math.min(TICK_MS, this.#feeder.patienceMs), signal);
       if (signal.aborted) return detachSignal();
       this.#feeder.upkeep.tick();
       // `demand.taken` tracks messages on their way to the worker. Any that remain now are stale.

@@ -192,6 +192,23 @@ fleetTest("without a backlog, no message is moved to the store", async (fleet) =
   assert.deepEqual(fleet.runs, { starts: 100, messages: 100 });
 });
 
+fleetTest("a fair worker stays mostly busy beside workers without a companion", async (fleet) => {
+  fleet.jobMs = () => 20;
+  await fleet.publish("big", 4_000);
+  const worker = fleet.worker({ ...FAIR, max: 2 });
+  let handled = 0;
+  worker.use((_, next) => next().then(() => void handled++));
+  await fleet.clock.advance(1_000);
+  for (let count = 0; count < 3; count++) {
+    void fleet.client({ companion: undefined }).run({ concurrency: 2 });
+  }
+  handled = 0;
+  await fleet.clock.advance(5_000);
+  assert.ok(await fleet.lineSize() > 0, "the backlog ended too early");
+  // Two slots can run 500 jobs in these five seconds.
+  assert.ok(handled > 500 * 2 / 3, `the fair worker ran ${handled} jobs`);
+});
+
 fleetTest("a worker without fair polls for a line once a minute, and drains it", async (fleet) => {
   const polls: unknown[] = [];
   fleet.faults["claim"] = (call, { queues }: { queues: string[] }) => {

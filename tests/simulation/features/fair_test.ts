@@ -85,6 +85,10 @@ test("a backlog is swept even if messages that wait for a per-key limit fill the
   await expectGreen(1_000_564, "features");
 });
 
+test("the entries that a killed worker has added to the line keep their own turns", async () => {
+  await expectGreen(1_001_489, "features");
+});
+
 test("a message may run again if its worker is killed before it withdraws a retry timer that was stored late", async () => {
   await expectGreen(1_000_753, "features");
 });

@@ -48,6 +48,8 @@ export class Work {
   hasArrived = false;
   /** When it was last moved into the _line_, a fair queue's backlog in the companion store. */
   movedAtMs: number | undefined;
+  /** The name of the worker that made that move. */
+  movedBy: string | undefined;
   /** True from that move until it next reaches the broker. */
   isInLine = false;
   /** True once two copies of it may exist at the same time. */

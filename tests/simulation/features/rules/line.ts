@@ -110,6 +110,7 @@ export class Line implements Rule {
         const work = this.#findWork(timer)!;
         this.#entries.set(timer.version, { work, owner: client, isClaimed: false });
         work.movedAtMs = this.#world.time.nowMs;
+        work.movedBy = client.name;
         work.isInLine = true;
         if (log.traced) log.step(client.name, `moves ${work}`);
         log.seen.add(

@@ -102,7 +102,10 @@ export class Turns implements Rule {
     const turns = works.filter(({ tenant, hasEnded }) => tenant === "small" && !hasEnded).length;
     const duplicates = this.#world.has("duplicates") ? turns + MAX_DUPLICATES : 0;
     const perWorker = window + turns + duplicates + (perKey ? MAX_WAITING_PER_KEY : 0);
-    return perWorker * workers.filter(({ isWorking }) => isWorking).length;
+    const working = workers.filter(({ isWorking }) => isWorking).map(({ name }) => name);
+    // Each worker numbers its own rounds, and its entries keep those turns after it has gone.
+    const movers = new Set(works.filter(({ isInLine }) => isInLine).map(({ movedBy }) => movedBy));
+    return perWorker * working.length + turns * movers.difference(new Set(working)).size;
   }
 
   #isRuleInForce(): boolean {

@@ -55,8 +55,8 @@ interface Job {
 
 interface Process extends Peer {
   readonly bq: BabelQueue;
-  /** Maps each job that this process has started to whether its latest run here has finished. */
-  readonly begun: Map<Job, boolean>;
+  /** Maps each job that this process has started to its count `finished` at the latest start. */
+  readonly begun: Map<Job, number>;
   /** True once the client has emitted the warning `commitFailed`. */
   warned: boolean;
 }
@@ -219,7 +219,7 @@ class History {
       refusedCommits: 0,
       wrote: ({ value }) => {
         const { data } = JSON.parse(decoder.decode(value!)) as { data: { n: number } };
-        this.#markFinished(process, this.#jobs[data.n]!);
+        this.#jobs[data.n]!.finished++;
       },
     };
     const transport = kafka({
@@ -244,7 +244,7 @@ class History {
         }
       },
     });
-    const begun = new Map<Job, boolean>();
+    const begun = new Map<Job, number>();
     const process: Process = Object.assign(peer, { bq, begun, warned: false });
     bq.handle(URN, (data, { signal }) => this.#handle(process, data.n as number, signal));
     bq.run({ concurrency: this.#concurrency })
@@ -269,30 +269,25 @@ class History {
     this.#checkHandlerStart(process, job);
     const run = { job, process, signal };
     this.#runs.add(run);
-    process.begun.set(job, false);
+    process.begun.set(job, job.finished);
     const isSlow = !this.#isFaultless && !this.#fillsWindow && this.#chance.hits(0.02);
     const ms = isSlow ? 8_000 : this.#chance.pick(this.#fillsWindow ? [0, 0, 1] : [0, 1, 5, 40]);
     if (ms > 0) await process.clock.sleep(ms, signal);
     this.#runs.delete(run);
     signal.throwIfAborted();
     if (this.#chance.hits(this.#handlerFailRate)) throw new Error("the handler failed");
-    this.#markFinished(process, job);
-  }
-
-  #markFinished(process: Process, job: Job): void {
     job.finished++;
-    process.begun.set(job, true);
   }
 
   /** Checks order, concurrency and the commit window when a handler starts. */
   #checkHandlerStart(process: Process, job: Job): void {
     const { n, partition, unit, previous } = job;
     const committedOffset = this.#cluster.committed[partition]!;
-    // Unless the unit's previous job is committed, it must have finished in this process. If this
-    // process never started it, a run elsewhere counts too, as commit metadata may report that run.
+    // Unless the unit's previous job is committed, it must have finished since this process last
+    // started it. A run elsewhere counts too, because commit metadata may report that run.
     if (
       previous && previous.offset >= committedOffset &&
-      !(process.begun.get(previous) ?? previous.finished > 0)
+      previous.finished <= (process.begun.get(previous) ?? 0)
     ) {
       this.#report(`job ${n} is out of order: job ${previous.n} has not finished`);
     }

@@ -45,13 +45,13 @@ export async function assertSurvivesOutage(
   const serials = Array.from({ length: MESSAGE_COUNT }, (_, n) => n);
   const handled: number[] = [];
   let downUntilMs: number | undefined;
-  let hasFailedTwice = false;
+  let secondFailures = 0;
   const createClient = async (): Promise<BabelQueue> =>
     new BabelQueue(await defaultTransportOf(place)).handle(URNS[0], ({ n }, { attempt }) => {
       const nowMs = performance.now();
       downUntilMs ??= nowMs + outageMs;
       if (nowMs >= downUntilMs) return void handled.push(n as number);
-      hasFailedTwice ||= attempt === 2;
+      if (attempt === 2) secondFailures++;
       throw new Error("the database is down");
     });
   let bq = await createClient();
@@ -63,9 +63,12 @@ export async function assertSurvivesOutage(
       const running = bq.run({ queues: [queue] });
       await sleep(LONGEST_WAIT_MS);
       await publishAll();
+      // On SQS, a retry that the stopping worker receives and requeues loses an attempt, as the
+      // manual says. So no retry may be about to arrive there.
+      const awaitedFailures = setUpName.startsWith("sqs") ? MESSAGE_COUNT : 1;
       await Promise.race([
         running,
-        eventually(() => hasFailedTwice, { timeoutMs: RECOVERY_TIMEOUT_MS }),
+        eventually(() => secondFailures >= awaitedFailures, { timeoutMs: RECOVERY_TIMEOUT_MS }),
       ]);
       await bq.close();
       bq = await createClient();

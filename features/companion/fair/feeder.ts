@@ -27,8 +27,8 @@ import type { StoredTimer } from "../store/store.ts";
 import type { Timer } from "../timers/timer.ts";
 import type { Demand } from "./demand.ts";
 import { LEASE_MS, type Line, type LineParts, MAX_BATCH_SIZE } from "./line.ts";
-import { MAX_PATIENCE_MS, Patience } from "./patience.ts";
 import { Picker } from "./picker.ts";
+import { MAX_PATIENCE_MS, Rivals } from "./rivals.ts";
 import type { Key } from "./turns.ts";
 import { Upkeep } from "./upkeep.ts";
 
@@ -69,7 +69,7 @@ export class Feeder {
   readonly #demand: Demand;
   readonly #worker: CompanionWorker;
   readonly #picker: Picker;
-  readonly #patience: Patience = new Patience();
+  readonly #rivals: Rivals = new Rivals();
   readonly #onReleaseFinished: () => void;
   /** Fingerprints of the most recently released bodies, oldest first. */
   readonly #releasedFingerprints: Set<number> = new Set();
@@ -110,13 +110,14 @@ export class Feeder {
     this.#picker.expectOnly(count);
   }
 
-  /**
-   * How long receives may get nothing before the released messages count as taken by others. Full
-   * and slow keys leave receives empty too, so under them this time never shrinks.
-   */
+  /** How long receives may get nothing before the released messages count as taken by others. */
   get patienceMs(): number {
-    if (this.#demand.filtersDeliveries || !this.#line.hasWaiting) return MAX_PATIENCE_MS;
-    return this.#patience.msAt(this.#parts.host.clock.elapsed(), this.#meanReleaseMs);
+    return this.#heedsRivals ? this.#rivals.patienceMs(this.#meanReleaseMs) : MAX_PATIENCE_MS;
+  }
+
+  /** Messages of full and slow keys go back into the line, which would look like rivals too. */
+  get #heedsRivals(): boolean {
+    return this.#line.hasWaiting && !this.#demand.filtersDeliveries;
   }
 
   /** Returns true if this worker has just released this body, and then forgets the body. */
@@ -131,7 +132,7 @@ export class Feeder {
    */
   arrived(count: number): void {
     this.ahead = Math.max(0, this.ahead - count);
-    if (count > 0) this.#patience.onArrival();
+    this.#rivals.onArrival(count);
   }
 
   /** Starts a release if the worker needs more messages than are in transit or buffered for it. */
@@ -143,9 +144,10 @@ export class Feeder {
     const targetAhead = Math.min(ahead, Math.max(MIN_AHEAD_MESSAGES, Math.floor(pace * aheadMs)));
     const nowMs = clock.elapsed();
     const waitedMs = Math.min(unservedMs, nowMs - this.#lastReleaseAtMs);
-    if (this.ahead > 0 && waitedMs >= this.patienceMs) {
+    const wereTakenByOthers = this.ahead > 0 && waitedMs >= this.patienceMs;
+    if (wereTakenByOthers) {
       this.ahead = 0;
-      this.#patience.onGiveUp(nowMs, waitedMs);
+      this.#rivals.onMiss();
       // Full keys must not delay the next claim now, or this worker's slots would stay idle
       // whenever the broker prefers another worker.
       this.#picker.cancelGap();
@@ -155,7 +157,8 @@ export class Feeder {
     if (shortfall <= targetAhead / 2 || this.#isBackingOff(nowMs)) return;
     // Wait while the broker refuses this queue's timers.
     if (refusals.size > 0 && refusals.has(names.of(this.#line.queue))) return;
-    this.#currentRelease = this.#release(Math.min(shortfall, MAX_BATCH_SIZE))
+    const factor = wereTakenByOthers && this.#heedsRivals ? this.#rivals.factor : 1;
+    this.#currentRelease = this.#release(Math.min(Math.ceil(shortfall * factor), MAX_BATCH_SIZE))
       .catch(() => this.#setBackoff("failure", FAILURE_BACKOFF_MS))
       .then(() => {
         this.#meanReleaseMs += (clock.elapsed() - nowMs - this.#meanReleaseMs) / 4;
@@ -220,6 +223,7 @@ export class Feeder {
     const messages = toRelease.map(({ message }) => message);
     this.#rememberReleased(messages);
     this.ahead += messages.length;
+    if (this.#heedsRivals) this.#rivals.onSend(messages.length, host.clock.elapsed());
     // Make this client's handlers wait briefly until these entries are removed from the line. If a
     // handler crashed the process before that, the entries would be released again.
     const unblockHandlers = releaser.unremoved.add(messages);

@@ -194,7 +194,7 @@ fleetTest("without a backlog, no message is moved to the store", async (fleet) =
 
 fleetTest("a fair worker stays mostly busy beside workers without a companion", async (fleet) => {
   fleet.jobMs = () => 20;
-  await fleet.publish("big", 4_000);
+  await fleet.publish("big", 5_000);
   const worker = fleet.worker({ ...FAIR, max: 2 });
   let handled = 0;
   worker.use((_, next) => next().then(() => void handled++));
@@ -202,11 +202,35 @@ fleetTest("a fair worker stays mostly busy beside workers without a companion", 
   for (let count = 0; count < 3; count++) {
     void fleet.client({ companion: undefined }).run({ concurrency: 2 });
   }
+  // The worker needs two samples of a second to notice the others.
+  await fleet.clock.advance(3_000);
   handled = 0;
   await fleet.clock.advance(5_000);
   assert.ok(await fleet.lineSize() > 0, "the backlog ended too early");
   // Two slots can run 500 jobs in these five seconds.
-  assert.ok(handled > 500 * 2 / 3, `the fair worker ran ${handled} jobs`);
+  assert.ok(handled >= 400, `the fair worker ran ${handled} jobs`);
+});
+
+fleetTest("a lone worker does not take a slow broker for other consumers", async (fleet) => {
+  const { clock } = fleet;
+  let lagMs = 0;
+  let sentCount = 0;
+  const bq = fleet.client({}, (transport) => ({
+    ...transport,
+    publish(queue, messages, ...rest) {
+      sentCount += messages.length;
+      void clock.sleep(lagMs).then(() => transport.publish(queue, messages, ...rest));
+      return Promise.resolve(messages.map(() => ({ status: "confirmed" })));
+    },
+  }));
+  await fleet.publish("big", 3_000);
+  void bq.run({ concurrency: { ...FAIR, max: 50 } });
+  await clock.advance(1_500);
+  lagMs = 300;
+  await clock.advance(8_000);
+  // A message that is sent in vain returns to the line, and is sent again later.
+  const startCount = fleet.starts.length;
+  assert.ok(sentCount < 1.5 * startCount, `${sentCount} were sent for ${startCount} starts`);
 });
 
 fleetTest("a worker without fair polls for a line once a minute, and drains it", async (fleet) => {

@@ -43,10 +43,23 @@ export function checkKeyIsClear(
     return key !== undefined;
   }
   // Decryption works on a copy, in which an instance that a middleware has added loses its class.
-  const keyOfCopy = orUndefined(() => keyOf(structuredClone(encrypted)));
-  if (keyOfCopy === clearKey) return true;
+  const keyWithInstances = orUndefined(() => keyOf(withInstancesOf(encrypted, decrypted)));
+  if (key !== undefined && keyWithInstances === key) return true;
   throw new DependencyError(
     `Cannot handle '${urn}': ${option} reads an encrypted field, and sees only ciphertext, which ` +
       "differs in every message; take the key from an unencrypted field",
   );
+}
+
+/** Returns the values of `copy` in the classes of `original`, whose unchanged objects it reuses. */
+function withInstancesOf(original: unknown, copy: unknown): unknown {
+  if (typeof original !== "object" || typeof copy !== "object" || !original || !copy) return copy;
+  const changes = Object.entries(copy)
+    .map(([name, value]) => [name, withInstancesOf(Reflect.get(original, name), value)] as const)
+    .filter(([name, value]) => !Object.is(value, Reflect.get(original, name)));
+  if (changes.length === 0) return original;
+  const changed = Array.isArray(original)
+    ? Object.assign([...original], Object.fromEntries(changes))
+    : { ...original, ...Object.fromEntries(changes) };
+  return Object.setPrototypeOf(changed, Object.getPrototypeOf(original));
 }

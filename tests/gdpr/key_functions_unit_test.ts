@@ -131,6 +131,15 @@ const IDEMPOTENCY_SETUPS: readonly [what: string, plugins: () => Plugin[], runs:
     1,
   ],
   [
+    "a method of an instance and an encrypted field",
+    () => [
+      convertsId,
+      once((data) => `${(data["id"] as unknown as OrderId).toCode()}:${data["email"]}`),
+      encryption(),
+    ],
+    0,
+  ],
+  [
     "an instance and an encrypted field",
     () => [convertsId, once((data) => `${data["id"]}:${data["email"]}`), encryption()],
     0,

@@ -29,6 +29,8 @@ if type(expiry) == 'number' then
 else
   local time = redis.pcall('TIME')
   if not time[1] then
+    -- A key that was created only to read the time has no expiry.
+    if not redis.call('HGET', key, 'last') then redis.pcall('HDEL', key, 'used') end
     return redis.error_reply('ERR a shared rate limit cannot read the time: add +time to the ACL of the Redis user')
   end
   now = time[1] * 1000 + math.floor(time[2] / 1000)

@@ -26,7 +26,7 @@ const RECOVERY_TIMEOUT_MS = 180_000;
 /**
  * Asserts that an outage of `outageMs`, which begins with the first handler call, loses nothing.
  *
- * @param deploys True to replace the worker once a message has failed twice.
+ * @param deploys True to replace the worker once a message has failed twice, or on SQS all have.
  */
 export async function assertSurvivesOutage(
   setUpName: SetUpName,

@@ -18,7 +18,7 @@ const MIN_SAMPLE_MS = 1_000;
 const MIN_SAMPLE_SIZE = 20;
 /** If a larger share of a sample's messages arrives, the rest may still be on its way. */
 const MAX_SHARE_BESIDE_RIVALS = 0.75;
-/** Limits the messages that are sent in vain to a broker that has stopped delivering. */
+/** Limits the messages that are sent in vain when the rivals leave. */
 const MAX_FACTOR = 16;
 
 /** What one feeder knows of its rivals. Times are by `Clock.elapsed`. */
@@ -40,7 +40,8 @@ export class Rivals {
     const { sinceMs, sent, arrived } = this.#sample;
     const hasEnded = nowMs - sinceMs >= MIN_SAMPLE_MS && sent >= MIN_SAMPLE_SIZE;
     if (hasEnded) {
-      const hasShortage = arrived < sent * MAX_SHARE_BESIDE_RIVALS;
+      // If nothing at all has arrived, the broker may be stuck.
+      const hasShortage = arrived > 0 && arrived < sent * MAX_SHARE_BESIDE_RIVALS;
       this.factor = hasShortage && this.#hadShortage ? Math.min(MAX_FACTOR, sent / arrived) : 1;
       this.#hadShortage = hasShortage;
     }

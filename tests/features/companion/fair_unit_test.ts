@@ -233,6 +233,33 @@ fleetTest("a lone worker does not take a slow broker for other consumers", async
   assert.ok(sentCount < 1.5 * startCount, `${sentCount} were sent for ${startCount} starts`);
 });
 
+fleetTest("a lone worker does not take hanging receives for other consumers", async (fleet) => {
+  const { clock } = fleet;
+  let isHanging = false;
+  const bq = fleet.client({}, (transport) => ({
+    ...transport,
+    async subscribe(...args) {
+      const subscription = await transport.subscribe(...args);
+      const receive = subscription.receive.bind(subscription);
+      subscription.receive = async (...receiveArgs) => {
+        while (isHanging) await clock.sleep(100);
+        return await receive(...receiveArgs);
+      };
+      return subscription;
+    },
+  }));
+  await fleet.publish("big", 3_000);
+  void bq.run({ concurrency: FAIR });
+  await clock.advance(1_500);
+  const sizeBefore = await fleet.lineSize();
+  isHanging = true;
+  await clock.advance(10_000);
+  const sentCount = sizeBefore - await fleet.lineSize();
+  isHanging = false;
+  // After each wait of at least 100 ms, the worker sends what its ten slots want.
+  assert.ok(sentCount <= 100 * 10, `${sentCount} were sent`);
+});
+
 fleetTest("a worker without fair polls for a line once a minute, and drains it", async (fleet) => {
   const polls: unknown[] = [];
   fleet.faults["claim"] = (call, { queues }: { queues: string[] }) => {

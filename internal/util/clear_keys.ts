@@ -51,15 +51,31 @@ export function checkKeyIsClear(
   );
 }
 
-/** Returns the values of `copy` in the classes of `original`, whose unchanged objects it reuses. */
-function withInstancesOf(original: unknown, copy: unknown): unknown {
+/**
+ * Returns the values of `copy` in the classes of `original`, whose unchanged objects it reuses.
+ *
+ * @param results The result for each object of `copy` so far, which ends a cycle.
+ */
+function withInstancesOf(
+  original: unknown,
+  copy: unknown,
+  results: Map<object, object> = new Map(),
+): unknown {
   if (typeof original !== "object" || typeof copy !== "object" || !original || !copy) return copy;
-  const changes = Object.entries(copy)
-    .map(([name, value]) => [name, withInstancesOf(Reflect.get(original, name), value)] as const)
-    .filter(([name, value]) => !Object.is(value, Reflect.get(original, name)));
+  // Bytes contain no encrypted field, and would be slow to compare.
+  if (ArrayBuffer.isView(copy)) return original;
+  if (results.has(copy)) return results.get(copy);
+  results.set(copy, original);
+  const changes = Object.entries(copy).flatMap(([name, copied]) => {
+    const before: unknown = Reflect.get(original, name);
+    const value = withInstancesOf(before, copied, results);
+    return Object.is(value, before) ? [] : [[name, value] as const];
+  });
   if (changes.length === 0) return original;
-  const changed = Array.isArray(original)
-    ? Object.assign([...original], Object.fromEntries(changes))
-    : { ...original, ...Object.fromEntries(changes) };
+  const changed = Object.defineProperties(Array.isArray(original) ? [] : {}, {
+    ...Object.getOwnPropertyDescriptors(original),
+    ...Object.getOwnPropertyDescriptors(Object.fromEntries(changes)),
+  });
+  results.set(copy, changed);
   return Object.setPrototypeOf(changed, Object.getPrototypeOf(original));
 }

@@ -106,6 +106,8 @@ const convertsId: Plugin = {
 
 class OrderId {
   readonly value: unknown;
+  /** A cycle, as in an ORM's entity. */
+  readonly self: OrderId = this;
   constructor(value: unknown) {
     this.value = value;
   }

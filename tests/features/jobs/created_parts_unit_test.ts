@@ -16,7 +16,7 @@ import assert from "node:assert/strict";
 import { z } from "zod";
 import { markFull } from "../../../transports/kit/rules.ts";
 import { bytes, text } from "../../fixtures/bytes.ts";
-import { test } from "../../fixtures/harness.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 import {
   bodiesOf,
   countMessages,
@@ -178,7 +178,7 @@ for (
 
 test("an encrypted field is never stored in clear, and is decrypted for after(), parts and handler", () =>
   withJobs({}, async (fixture) => {
-    const { bq, jobs, store } = fixture;
+    const { bq, jobs, store, clock } = fixture;
     const iban = "DE89370400440532013000";
     const schema = z.object({ iban: z.string().meta({ "x-gdpr-sensitive": true }) });
     const Payroll = defineMessage(DOCUMENT, schema);
@@ -199,7 +199,10 @@ test("an encrypted field is never stored in clear, and is decrypted for after(),
       },
     });
     await jobs.publish(Payroll, { iban });
-    await work(fixture);
+    const running = bq.run();
+    // WebCrypto works in real time, so no amount of fake time is sure to be enough.
+    await eventually(() => clock.advance(100).then(() => received.length === 3));
+    await Promise.all([bq.stop(), running, clock.advance(100)]);
     assert.deepEqual(received, [iban, iban, iban]);
     // The field is in the part's timer, and in the parent's, which the part's end writes again.
     assert.equal(written.filter((data) => data.includes('"iban"')).length, 1 + 2);

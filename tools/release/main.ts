@@ -4,16 +4,19 @@
  * - `deno task release X.Y.Z` sets the version and dates the changelog.
  * - `--registry <repository URL>` rewrites the docs for the first publication to JSR.
  * - `--check vX.Y.Z` fails unless both steps have been done for that tag.
+ * - `--tags` tags each release that the changelog names, in this clone only.
  *
  * @module
  */
 
 import { rewriteForRegistry, unpublishedPages } from "./publication.ts";
+import { createTags } from "./tags.ts";
 import { type FileContents, readTexts } from "./texts.ts";
 import { findTagMismatches, withVersion } from "./version.ts";
 import { report, root } from "../shell.ts";
 
-const USAGE = "Usage: deno task release X.Y.Z | --registry <repository URL> | --check vX.Y.Z";
+const USAGE =
+  "Usage: deno task release X.Y.Z | --registry <repository URL> | --check vX.Y.Z | --tags";
 
 const [firstArg = "", optionValue = ""] = Deno.args;
 const texts = readTexts();
@@ -23,6 +26,9 @@ if (Deno.args.length === 2 && firstArg === "--check") {
   report([...findTagMismatches(texts, optionValue), ...stale], `${optionValue} can be published`);
 } else if (Deno.args.length === 2 && firstArg === "--registry") {
   writeChangedFiles(rewriteForRegistry(texts, optionValue));
+} else if (Deno.args.length === 1 && firstArg === "--tags") {
+  const tags = await createTags(texts.get("CHANGELOG.md")!, root);
+  console.log(tags.length > 0 ? tags.join("\n") : "every release has its tag");
 } else if (Deno.args.length === 1 && !firstArg.startsWith("-")) {
   writeChangedFiles(withVersion(texts, firstArg, new Date().toISOString().slice(0, 10)));
 } else {

@@ -17,6 +17,7 @@
 import { BabelQueueError, NonRetriableError } from "../../core/errors.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import { type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
+import { isIncompleteKey } from "./incomplete_keys.ts";
 import type { IdempotentOptions } from "./options.ts";
 import { isUsableId, keyOfMessage } from "./store.ts";
 
@@ -28,9 +29,6 @@ export interface Identity {
   readonly consumer?: number | undefined;
   readonly isIncomplete?: boolean;
 }
-
-/** What a template makes of a missing field, and of an object. */
-const INCOMPLETE_KEY = /undefined|\[object /;
 
 /**
  * Returns a message's identity, or undefined if it has no usable id and so always runs.
@@ -45,7 +43,7 @@ export function identify(ctx: HandlerContext, key: IdempotentOptions["key"]): Id
   const userKey: unknown = key(ctx);
   if (isUsableId(userKey)) {
     const id = keyOfMessage(userKey, ctx.envelope?.meta);
-    if (userKey === ctx.messageId || !INCOMPLETE_KEY.test(userKey)) return { id };
+    if (userKey === ctx.messageId || !isIncompleteKey(userKey, ctx.data)) return { id };
     return { id, consumer: hashOf(nameOfMessage(ctx)), isIncomplete: true };
   }
   throw new BabelQueueError(

@@ -23,8 +23,9 @@ export interface IdempotentOptions {
    * Returns the key that replaces the message's id. Messages with the same key are duplicates,
    * whatever their URN, queue or consumer group. A blank key fails the message.
    *
-   * If a key contains `undefined` or `[object …]`, only a redelivery is skipped, and another message
-   * with that key is dead-lettered. A key that reads a field which is still encrypted stops the queue.
+   * If a key prints a missing field or an object, as `order:undefined` does, only a redelivery is
+   * skipped, and another message with that key is dead-lettered. A key that reads a field which is
+   * still encrypted stops the queue.
    *
    * Without this option, a message is dead-lettered if its id was handled for another URN, queue or
    * consumer group.

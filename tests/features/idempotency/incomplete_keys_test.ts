@@ -94,3 +94,46 @@ test("under an incomplete key, messages without an id are told apart by their da
     assert.equal(await deliver(undefined, { order_id: 1 }), "skipped");
     assert.equal(await deliver(undefined, { order_id: 2 }), "dead");
   }));
+
+const textKey: Key = (ctx) => `alert:${dataOf(ctx)["text"]}`;
+
+for (
+  const { what, key, data, repeat } of [
+    {
+      what: "a payload's text that contains 'undefined'",
+      key: textKey,
+      data: { text: "Call to undefined method" },
+      repeat: "skipped",
+    },
+    {
+      what: "a payload's text that contains '[object Object]'",
+      key: textKey,
+      data: { text: "Unexpected [object Object]" },
+      repeat: "skipped",
+    },
+    {
+      what: "JSON with such a text, escaped and nested",
+      key: (ctx: HandlerContext) => JSON.stringify(ctx.data),
+      data: { errors: [{ text: 'x is "undefined"\n' }, { text: "is undefined" }] },
+      repeat: "skipped",
+    },
+    {
+      what: "a payload's text that is only 'undefined'",
+      key: textKey,
+      data: { text: "undefined" },
+      repeat: "dead",
+    },
+    {
+      what: "such a text and a missing field",
+      key: (ctx: HandlerContext) => `${textKey(ctx)}:${orderKey(ctx)}`,
+      data: { text: "Call to undefined method" },
+      repeat: "dead",
+    },
+  ]
+) {
+  test(`under a key made of ${what}, a second message is ${repeat}`, () =>
+    withKey(key, async (deliver) => {
+      assert.equal(await deliver("a", data), "ran");
+      assert.equal(await deliver("b", data), repeat);
+    }));
+}

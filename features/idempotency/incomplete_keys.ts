@@ -1,0 +1,41 @@
+/**
+ * Recognizes an _incomplete_ idempotency key: one whose template printed a missing field or an
+ * object, as in `order:undefined`. `identity.ts` decides what such a key counts for.
+ *
+ * The same words can be part of the payload's own text, such as an error's message. They then say
+ * nothing about the template, and the key is complete.
+ *
+ * @module
+ */
+
+import { orUndefined } from "../../core/thrown.ts";
+
+/** What a template makes of a missing field, and of an object. */
+const MISSING_PART = /undefined|\[object /;
+/** A string that is only such a word comes from the same mistake, made by the publisher. */
+const ONLY_MISSING_PART = /^(?:undefined|\[object \w+\])$/;
+
+export function isIncompleteKey(key: string, data: unknown): boolean {
+  return MISSING_PART.test(key) && MISSING_PART.test(withoutPayloadText(key, data));
+}
+
+/** Removes the payload's strings that contain a suspicious word, also in their JSON form. */
+function withoutPayloadText(key: string, data: unknown): string {
+  const texts = stringsIn(data)
+    .filter((text) => MISSING_PART.test(text) && !ONLY_MISSING_PART.test(text))
+    .flatMap((text) => [text, JSON.stringify(text).slice(1, -1)]);
+  // One string may contain another, so remove the longest first.
+  const longestFirst = [...new Set(texts)].sort((a, b) => b.length - a.length);
+  return longestFirst.reduce((rest, text) => rest.replaceAll(text, " "), key);
+}
+
+/** Returns the strings of a payload. If middleware has added a cycle, some may be missing. */
+function stringsIn(data: unknown): string[] {
+  const strings: string[] = [];
+  const collect = (_name: string, value: unknown): unknown => {
+    if (typeof value === "string") strings.push(value);
+    return typeof value === "object" ? value : undefined;
+  };
+  orUndefined(() => JSON.stringify(data, collect));
+  return strings;
+}

@@ -12,7 +12,7 @@
 
 import { cancelJob, dropIfStillTimer } from "./cancelling.ts";
 import { type Groups, partIdsIn } from "./groups.ts";
-import { isFinal, type JobRecord, withoutHandlerData } from "./record_format.ts";
+import { hasOutput, isFinal, type JobRecord, withoutHandlerData } from "./record_format.ts";
 import type { Edit, Records } from "./record_store.ts";
 
 /**
@@ -43,7 +43,8 @@ export async function eraseJob(records: Records, groups: Groups, id: string): Pr
  * must not stop a part that still waits, or a failed part's redrive.
  *
  * A part that has parts must never join erased results. If it is unfinished, its parts keep their
- * data. Otherwise its done parts become cancelled, because it may be redriven or delivered again.
+ * data. Otherwise its parts that lose a result become cancelled, because it may be redriven or
+ * delivered again.
  */
 export async function eraseReplacedParts(
   records: Records,
@@ -55,7 +56,7 @@ export async function eraseReplacedParts(
     const eraseIfFinal: Edit = (record) => {
       if (record === undefined || !isFinal(record.state)) return undefined;
       const cancel = { state: "cancelled", isDropped: true } as const;
-      const mayBeJoined = isNested && record.state === "done";
+      const mayBeJoined = isNested && record.state === "done" && hasOutput(record);
       return { record: { ...withoutHandlerData(record), ...(mayBeJoined && cancel) } };
     };
     const parts = await Promise.all(
@@ -110,9 +111,10 @@ function erased(
     erasedRecord.expiresAtMs = Math.min(erasedRecord.expiresAtMs, parent.expiresAtMs);
   }
   if (erasedRecord.state === "cancelled") return erasedRecord;
-  if (erasedRecord.state === "done" && erasedRecord.parentId === undefined) return erasedRecord;
-  // A failed job could be retried, and a parent would trust a done part that has no result. So
-  // both become cancelled, and only a message created from now on can use the id again.
+  const isResultNeededByParent = record.parentId !== undefined && hasOutput(record);
+  if (record.state === "done" && !isResultNeededByParent) return erasedRecord;
+  // A failed job could be retried, and a parent would trust a done part that has lost its result.
+  // So both become cancelled, and only a message created from now on can use the id again.
   return {
     ...erasedRecord,
     state: "cancelled",

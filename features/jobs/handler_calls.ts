@@ -14,7 +14,7 @@ import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { type Groups, statusesOf } from "./groups.ts";
 import type { JobRun } from "./job_run.ts";
-import { assertPartsAreDone, partsGoneError } from "./part_check.ts";
+import { assertPartsAreDone, partsGoneError, partsUnreadableError } from "./part_check.ts";
 import {
   type HandlerOutput,
   hasOutput,
@@ -169,7 +169,7 @@ export class HandlerCalls {
   async #readParts(ctx: MessageContext, run: JobRun | undefined): Promise<JobStatus[]> {
     if (!run?.isParent) return [];
     // An empty list would look like a job whose parts have all succeeded.
-    if (run.parentRecord === undefined) throw partsGoneError(ctx.messageId);
+    if (run.parentRecord === undefined) throw partsUnreadableError(ctx.messageId);
     return await this.#groups.readPartStatuses(run.parentRecord).catch(throwStoreOutage);
   }
 }

@@ -504,8 +504,8 @@ export class Jobs {
 
   /**
    * Removes the result, progress and error of a job and its parts. A done job stays `done`, with
-   * the result `undefined`. Any other job, and every part, becomes `cancelled`. Messages and dead
-   * letters are not removed from the broker.
+   * the result `undefined`. Any other job, and a part that loses a result, becomes `cancelled`.
+   * Messages and dead letters are not removed from the broker.
    *
    * @param id The id of the job.
    * @returns False until the message of a cancelled job has been dropped, because its handler may

@@ -19,6 +19,9 @@ import { seedIn } from "./split_messages.ts";
 /** A parent counts as sent early only by more than this, because the workers' clocks may differ. */
 const EARLY_MARGIN_MS = 600_000;
 
+const PARTS_GONE_REASON =
+  "the records of its parts have expired or are in another companion, or another job has its id";
+
 /**
  * @throws {NonRetriableError} if a part has failed, was cancelled, has expired or is overdue.
  * @throws {ClaimedError} if a part is running again. The worker tries the parent again later.
@@ -53,11 +56,18 @@ export function assertPartsAreDone(
   );
 }
 
-/** Returns the error for a parent's message whose job no longer has a list of parts. */
+/** Returns the error for a parent's message whose job has no list of parts in this companion. */
 export function partsGoneError(id: string): NonRetriableError {
   return new NonRetriableError(
-    `Cannot run job '${id}': the records of its parts have expired, or another job has taken its ` +
-      "id. Publish the job again",
+    `Cannot run job '${id}': ${PARTS_GONE_REASON}. Publish the job again. If its handler does not ` +
+      "need the parts, give it the option 'allowFailedParts'",
+  );
+}
+
+/** Like `partsGoneError`, for a handler that has `allowFailedParts` and calls `ctx.parts()`. */
+export function partsUnreadableError(id: string): NonRetriableError {
+  return new NonRetriableError(
+    `Cannot read the parts of job '${id}': ${PARTS_GONE_REASON}. Publish the job again`,
   );
 }
 

@@ -2,8 +2,8 @@
  * Tests `jobs.erase` (`features/jobs/erasing.ts`).
  *
  * It removes the result, progress and error from the stored _records_ of a job and its _parts_, the
- * jobs that it waits for. Parts and failed jobs become `cancelled`, so that nothing retries them or
- * relies on their missing results.
+ * jobs that it waits for. Failed jobs and parts with a result become `cancelled`, so that nothing
+ * retries them or relies on their missing results.
  *
  * @module
  * @level unit
@@ -139,3 +139,25 @@ testErasing(
     assert.equal((await inspectRecords(fixture)).recordsWithSecret, 0);
   },
 );
+
+for (
+  const { what, result, part, parent } of [
+    { what: "no result", result: undefined, part: "done", parent: "done" },
+    { what: "a result", result: 7, part: "cancelled", parent: "failed" },
+    { what: "a result that was not stored", result: NaN, part: "cancelled", parent: "failed" },
+  ]
+) {
+  test(`an erased done part with ${what} is ${part}, and its parent ends as ${parent}`, () =>
+    withJobs({}, async ({ jobs, run, clock }) => {
+      jobs.handle(JOB, () => result);
+      const id = await jobs.publish(JOB, {}, { after: [PART, { ...PART, delayMs: HOUR }] });
+      await run(1_000);
+      const [first] = await jobs.parts(id);
+
+      assert.equal(await jobs.erase(first!.id), true);
+      await clock.advance(HOUR);
+
+      assert.equal((await jobs.status(first!.id))!.state, part);
+      assert.equal((await jobs.status(id))!.state, parent);
+    }));
+}

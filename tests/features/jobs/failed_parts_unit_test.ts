@@ -128,7 +128,9 @@ for (
       const id = await redriveAfterExpiry(fixture);
       const runsBefore = { ...documents.runs };
       await work(fixture);
-      assert.equal((await fixture.jobs.status(id))?.state, "failed");
+      const { state, error } = (await fixture.jobs.status(id))!;
+      assert.equal(state, "failed");
+      assert.match(error!.message, /give it the option 'allowFailedParts'/);
       assert.deepEqual(documents.runs, runsBefore);
       assert.equal((await fixture.bq.size("default.dlq")).ready, 1);
     }));
@@ -142,7 +144,9 @@ for (
         allowFailedParts: true,
       });
       await work({ bq: lenient.bq, clock: fixture.clock }, ["default"]);
-      assert.match(String((await fixture.jobs.status(id))?.result), /expired/);
+      const message = String((await fixture.jobs.status(id))?.result);
+      assert.match(message, /expired/);
+      assert.doesNotMatch(message, /allowFailedParts/);
     }));
 }
 

@@ -7,9 +7,12 @@
  * includes. Comment lines and indentation are stripped, because Redis would otherwise store them
  * and include them in the digest that identifies the script.
  *
+ * It refuses a script that calls `gmatch` outside the head of a `for`. See `lua_gmatch.ts`.
+ *
  * @module
  */
 
+import { findLooseGmatches } from "./lua_gmatch.ts";
 import { report, root } from "./shell.ts";
 
 /**
@@ -31,6 +34,14 @@ for (const { path, client } of FOLDERS) {
     .filter((name) => name.endsWith(".lua"))
     .sort();
   scriptCount += names.length;
+  const gmatchProblems = names.flatMap((name) =>
+    findLooseGmatches(readStrippedScript(folder, name)).map((line) =>
+      `${path}${name} calls gmatch outside the head of a 'for', which fails on gopher-lua: ` +
+      `rewrite "${line}" as "for … in string.gmatch(…) do"`
+    )
+  );
+  problems.push(...gmatchProblems);
+  if (gmatchProblems.length > 0) continue;
   const target = `${folder}scripts.ts`;
   const text = await generateModule(folder, names, client);
   if (!Deno.args.includes("--check")) await Deno.writeTextFile(target, text);

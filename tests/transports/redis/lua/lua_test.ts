@@ -10,6 +10,7 @@
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
+import { findLooseGmatches } from "../../../../tools/lua_gmatch.ts";
 import { child, platformPath, test } from "../../../fixtures/harness.ts";
 
 const ROOT = fileURLToPath(new URL("../../../..", import.meta.url));
@@ -50,3 +51,20 @@ test("no script passes a hard-coded key to a Redis command", () => {
     }
   }
 });
+
+const GMATCH_USES = [
+  { line: "for word in string.gmatch(text, '%S+') do", isRefused: false },
+  { line: "for name, value in ARGV[1]:gmatch('(%w+)=(%w+)') do", isRefused: false },
+  { line: "local next_word = string.gmatch(text, '%S+')", isRefused: true },
+  { line: "local first = text:gmatch('%S+')()", isRefused: true },
+  { line: "local split = string.gmatch", isRefused: true },
+  { line: "for word in wrap(string.gmatch(text, '%S+')) do", isRefused: true },
+  { line: "for a in text:gmatch('%S+') do local b = a:gmatch('.') end", isRefused: true },
+];
+
+for (const { line, isRefused } of GMATCH_USES) {
+  test(`the check of gmatch ${isRefused ? "refuses" : "accepts"} "${line}"`, () => {
+    const source = `local text = ARGV[1]\n${line}\nreturn 1`;
+    assert.deepEqual(findLooseGmatches(source), isRefused ? [line] : []);
+  });
+}

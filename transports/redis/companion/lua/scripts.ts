@@ -88,9 +88,9 @@ export const REPORT: Script = {
 /** Removes or postpones timers, except those whose version has changed. See settle.lua. */
 export const SETTLE: Script = {
   name: "settle",
-  sha: "ff736f2c77e2a2e7abef584dd803088b2ebd1473",
+  sha: "f65bfe182a395223e17b67b8cdffc2f1b8f56b7b",
   source:
-    "local timers, claimed, queues = KEYS[1], KEYS[2], KEYS[3]\nlocal first = #KEYS - 2\nlocal lines = {}\nfor i = 1, first - 1 do\nlines[ARGV[i]] = KEYS[i + 3]\nend\nlocal due = ARGV[first]\nif due ~= '' then\nredis.pcall('SREM', claimed, '')\nend\nlocal next_head = string.gmatch(ARGV[first + 2], '[^\\n]*\\n')\nfor _, timer in ipairs(cjson.decode(ARGV[first + 1])) do\nlocal id, line, head, was_sent = timer[1], KEYS[3 + timer[2]], next_head(), timer[3]\nlocal record = redis.call('HGET', timers, id)\nif record and string.sub(record, 1, #head) == head then\nif due == '' then\nlocal was_claimed = redis.call('SREM', claimed, id) == 1\nif was_claimed or not was_sent then\nredis.call('HDEL', timers, id)\nredis.call('ZREM', line, id)\nend\nelse\nredis.call('ZADD', line, due, id)\nend\nend\nend\nfor queue, line in pairs(lines) do\nif redis.call('EXISTS', line) == 0 then\nredis.call('SREM', queues, queue)\nend\nend\nreturn 1",
+    "local timers, claimed, queues = KEYS[1], KEYS[2], KEYS[3]\nlocal first = #KEYS - 2\nlocal lines = {}\nfor i = 1, first - 1 do\nlines[ARGV[i]] = KEYS[i + 3]\nend\nlocal due = ARGV[first]\nif due ~= '' then\nredis.pcall('SREM', claimed, '')\nend\nlocal batch, index = cjson.decode(ARGV[first + 1]), 0\nfor head in string.gmatch(ARGV[first + 2], '[^\\n]*\\n') do\nindex = index + 1\nlocal timer = batch[index]\nlocal id, line, was_sent = timer[1], KEYS[3 + timer[2]], timer[3]\nlocal record = redis.call('HGET', timers, id)\nif record and string.sub(record, 1, #head) == head then\nif due == '' then\nlocal was_claimed = redis.call('SREM', claimed, id) == 1\nif was_claimed or not was_sent then\nredis.call('HDEL', timers, id)\nredis.call('ZREM', line, id)\nend\nelse\nredis.call('ZADD', line, due, id)\nend\nend\nend\nfor queue, line in pairs(lines) do\nif redis.call('EXISTS', line) == 0 then\nredis.call('SREM', queues, queue)\nend\nend\nreturn 1",
 };
 
 /** Returns the workers' status rows that have not expired. See workers.lua. */

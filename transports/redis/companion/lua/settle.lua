@@ -13,9 +13,11 @@ if due ~= '' then
   -- So start with a write that changes nothing.
   redis.pcall('SREM', claimed, '')
 end
-local next_head = string.gmatch(ARGV[first + 2], '[^\n]*\n')
-for _, timer in ipairs(cjson.decode(ARGV[first + 1])) do
-  local id, line, head, was_sent = timer[1], KEYS[3 + timer[2]], next_head(), timer[3]
+local batch, index = cjson.decode(ARGV[first + 1]), 0
+for head in string.gmatch(ARGV[first + 2], '[^\n]*\n') do
+  index = index + 1
+  local timer = batch[index]
+  local id, line, was_sent = timer[1], KEYS[3 + timer[2]], timer[3]
   local record = redis.call('HGET', timers, id)
   if record and string.sub(record, 1, #head) == head then
     if due == '' then

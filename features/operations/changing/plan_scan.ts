@@ -4,7 +4,8 @@
  *
  * A plan for more than `MAX_REMEMBERED_BODIES` messages runs its filter again in `apply`, so its
  * memory use levels off (see bench/README.md). Reading still adds 8 bytes per message on Redis,
- * and an export remembers one ref per line on RabbitMQ, SQS and Artemis.
+ * and an export remembers one ref per line on RabbitMQ, SQS and Artemis. A plan with `refs`
+ * always remembers its bodies, since the caller already holds a list of that size.
  *
  * @module
  */
@@ -51,7 +52,10 @@ export interface Extent {
    * Later messages are not part of the plan.
    */
   latestMs: number;
-  /** The number of copies of each body, by digest. Undefined beyond `MAX_REMEMBERED_BODIES`. */
+  /**
+   * The number of copies of each body, by digest. Undefined beyond `MAX_REMEMBERED_BODIES`, unless
+   * the plan has `refs`.
+   */
   bodies: Map<string, number> | undefined;
 }
 
@@ -167,7 +171,9 @@ export class PlanScan {
     const { extent, sample } = this;
     if (sample.length < SAMPLE_SIZE) sample.push(message.toFoundMessage());
     extent.count++;
-    if (extent.count > MAX_REMEMBERED_BODIES) extent.bodies = undefined;
+    if (extent.count > MAX_REMEMBERED_BODIES && this.#options.refs === undefined) {
+      extent.bodies = undefined;
+    }
     if (extent.bodies) tally(extent.bodies, message.bodyDigest);
     extent.lastPosition = this.#readyCount;
     if (isInFairBacklog) extent.fairBacklogCount++;

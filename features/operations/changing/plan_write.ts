@@ -74,7 +74,7 @@ export function createWrite(
   jobs: DroppedJobs,
 ): Write {
   const { fairBacklogCount, lastPosition } = extent;
-  const planned = new PlannedMessages(writer.selection, extent, inPlace ? refs : undefined);
+  const planned = new PlannedMessages(writer.selection, extent, refs);
   const changeOnBroker: Write = async function* (source, rate, stop) {
     const decide = async (deliveries: readonly Delivery[]): Promise<Step[]> => {
       const steps: Step[] = [];

@@ -103,8 +103,8 @@ export function readLine(
     );
   }
   if (!isObject(line)) return refuse("the entry is not a JSON object");
-  const isExportLine = ("body" in line || "bodyBase64" in line) &&
-    !["job", "data", "meta"].some((name) => name in line);
+  const hasEnvelopeField = ["job", "data", "meta"].some((name) => name in line);
+  const isExportLine = ("body" in line || "bodyBase64" in line) && !hasEnvelopeField;
   if (!isExportLine) {
     if ("payload" in line && !("job" in line || "urn" in line)) {
       refuse(
@@ -116,6 +116,13 @@ export function readLine(
       refuse(
         "the entry comes from a listing such as 'bq dlq ls --json', which masks encrypted fields " +
           "and has no envelope; import the output of 'bq export' instead",
+      );
+    }
+    if ("queue" in line && !hasEnvelopeField) {
+      // An export line has a `urn` too, so it could otherwise pass for an envelope.
+      refuse(
+        "the entry has 'queue' like an export line, but no 'body'; restore its 'body' or " +
+          "'bodyBase64', or export the message again",
       );
     }
     const fault = checkEnvelope(text, limits).find(({ level }) => level === "error");

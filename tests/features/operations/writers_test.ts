@@ -457,6 +457,58 @@ testWithDeadLetters(
   },
 );
 
+for (const line of [{ queue: DLQ }, { queue: DLQ, id: "a", urn: "urn:babel:x:y", headers: {} }]) {
+  testWithDeadLetters(
+    `planImport() names 'body' for a line that has only ${Object.keys(line).join(", ")}`,
+    [],
+    async (bq) => {
+      await assert.rejects(
+        planImport(bq, () => [JSON.stringify(line)]),
+        /has 'queue' like an export line, but no 'body'/,
+      );
+    },
+  );
+}
+
+const PLANS_BY_REFS = [
+  { name: "planDrop", plan: planDrop },
+  { name: "planRedrive", plan: planRedrive },
+  {
+    name: "planEdit",
+    plan: (bq: BabelQueue, queue: string, options: operations.WriterOptions) =>
+      planEdit(bq, queue, { ...options, change: (data) => data }),
+  },
+];
+
+for (const { name, plan } of PLANS_BY_REFS) {
+  testWithDeadLetters(
+    `${name}() with over 10,000 refs takes no other message, if the broker cannot remove in place`,
+    [deadLetterBody("other"), ...deadLetterBodies(10_001)],
+    async (bq) => {
+      removeTransportFeatures(bq, "remove");
+      const refs = await Array.fromAsync(search(bq, DLQ, { where: "-id:other" }), ({ ref }) => ref);
+      assert.equal((await (await plan(bq, DLQ, { refs })).apply()).done, 10_001);
+      assert.deepEqual(await idsOn(bq, DLQ), ["other"]);
+    },
+  );
+
+  testWithDeadLetters(
+    `${name}() by ref spares an equal body with other headers, if the broker cannot remove in place`,
+    [],
+    async (bq) => {
+      const lines = ["a", "b"].map((tenant) =>
+        JSON.stringify({ queue: DLQ, body: deadLetterBody("m"), headers: { tenant } })
+      );
+      await (await planImport(bq, () => lines)).apply();
+      removeTransportFeatures(bq, "remove");
+      const [, second] = await Array.fromAsync(search(bq, DLQ));
+      await (await plan(bq, DLQ, { refs: [second!.ref] })).apply();
+      const remaining = await Array.fromAsync(search(bq, DLQ), ({ headers }) => ({ ...headers }));
+      assert.deepEqual(remaining, [{ tenant: "a" }]);
+    },
+  );
+}
+
 testWithDeadLetters("a ref distinguishes equal bodies by their headers", [], async (bq) => {
   const lines = ["a", "b"].map((tenant) =>
     JSON.stringify({ queue: DLQ, body: deadLetterBody("m"), headers: { tenant } })

@@ -22,8 +22,10 @@ export function createInternals(parts: ClientParts, registration: Registration):
     clock,
     limits,
     maxAttempts,
-    retryDelayMs: (attempt, { retry = {} }) =>
-      retryDelayMs({ ...options.retry, ...checkRetryOptions(retry) }, attempt, 1),
+    retryDelayMs(attempt, { retry = {} }): number {
+      const handlerRetry = checkRetryOptions(retry, options.retry.baseMs);
+      return retryDelayMs({ ...options.retry, ...handlerRetry }, attempt, 1);
+    },
     stallAfterMs,
     queue,
     companion: companion?.ready,

@@ -53,7 +53,7 @@ export function createClientParts(transport: Transport, options: ResolvedOptions
   const hub = new EventHub(onEvent, clock);
   const emit = (event: BabelQueueEvent): void => hub.emit(event);
   const sourceOf = (name: string): string | undefined => transport.forCompanion?.sourceOf?.(name);
-  const router = new Router();
+  const router = new Router(options.retry.baseMs);
   const deadlines = new Deadlines(clock);
   const connection = new Connection(transport, clock, random, hub);
   const companion = options.companion

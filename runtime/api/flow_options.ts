@@ -67,8 +67,8 @@ export interface SharedCaps {
 }
 
 /**
- * Divides a queue's concurrency among keys, such as tenants, or caps it across workers. Set at least
- * one of `perKey`, `fair` and `shared`.
+ * Divides a queue's concurrency among keys, such as tenants, or caps it across workers. With
+ * only `max`, it is the same as that number.
  */
 export interface ConcurrencyOptions {
   /**
@@ -249,8 +249,9 @@ export function resolveFlow(
   { concurrency, rateLimit, circuitBreaker }: FlowOptions,
   base: Flow,
 ): Flow {
-  // An object replaces the client's, which would lift a cap that other workers rely on.
-  if (base.shared && typeof concurrency === "object" && !concurrency?.shared) {
+  const parsed = concurrency === undefined ? {} : parseConcurrency(concurrency);
+  // Settings for keys replace the client's object, which would lift a cap that others rely on.
+  if (base.shared && parsed.byKey && !parsed.shared) {
     throw new BabelQueueError(
       "invalid_option",
       "Cannot set option 'concurrency': it would replace the client's, which has 'shared'. Repeat " +
@@ -263,7 +264,7 @@ export function resolveFlow(
     shared: base.shared,
     rateLimits: base.rateLimits,
     breaker: base.breaker,
-    ...(concurrency !== undefined && parseConcurrency(concurrency)),
+    ...parsed,
     ...(rateLimit !== undefined && { rateLimits: parseRateLimits(rateLimit) }),
     ...(circuitBreaker !== undefined && { breaker: parseCircuitBreaker(circuitBreaker) }),
   };
@@ -373,9 +374,12 @@ function parseConcurrency(option: number | ConcurrencyOptions): Partial<Flow> {
   const { max, shared: sharedOption, ...byKey } = checkOptions(option, checks, "concurrency.");
   const shared = sharedOption === undefined ? undefined : parseSharedCaps(sharedOption);
   const { perKey = 1, fair } = byKey;
-  const isOnlyTotal = shared && shared.perKey === undefined &&
+  const totalMax = max ?? shared?.max;
+  const isOnlyTotal = totalMax !== undefined && shared?.perKey === undefined &&
     Object.values(byKey).every((value) => value === undefined);
-  if (isOnlyTotal) return { concurrency: max ?? shared.max!, byKey: undefined, shared };
+  // Unless caps are shared, `{ max }` means the same as the number.
+  if (isOnlyTotal && !shared) return { concurrency: totalMax };
+  if (isOnlyTotal) return { concurrency: totalMax, byKey: undefined, shared };
   // `checkOptions` skips unset options, but the keys must have a use.
   if (fair === undefined && shared?.perKey === undefined) {
     if (shared && byKey.perKey === undefined) {
@@ -396,7 +400,7 @@ function parseConcurrency(option: number | ConcurrencyOptions): Partial<Flow> {
     );
   }
   // Without a maximum, leave room for ten keys to run at their full limit.
-  const concurrency = max ?? shared?.max ?? 10 * (shared?.perKey ?? perKey);
+  const concurrency = totalMax ?? 10 * (shared?.perKey ?? perKey);
   if (shared?.perKey === undefined) return { concurrency, byKey, shared };
   // One more than the cap, so that a key's next message is waiting when its permit becomes free.
   return { concurrency, byKey: { ...byKey, perKey: byKey.perKey ?? shared.perKey + 1 }, shared };

@@ -137,6 +137,12 @@ export class Router {
   readonly #singleMessageQueues: Set<string | undefined> = new Set();
   /** Caches the results of `nearestUrn` until a handler is added. */
   readonly #nearestUrnCache: Map<string, string | undefined> = new BoundedMap(MAX_CACHED_URNS);
+  readonly #clientBaseMs: number | undefined;
+
+  /** @param clientBaseMs The client's `retry.baseMs`, which its handlers inherit. */
+  constructor(clientBaseMs?: number) {
+    this.#clientBaseMs = clientBaseMs;
+  }
 
   get routes(): HandlerRoute[] {
     return [...this.#routesByUrn.values()].flat();
@@ -251,7 +257,9 @@ export class Router {
     }
     const options = checkOptions(uncheckedOptions, handlerOptionChecks(isBatchHandler));
     const { queue, maxAttempts, timeoutMs, bigint, maxSize = 100, maxWaitMs = 100 } = options;
-    const retry = options.retry === undefined ? undefined : checkRetryOptions(options.retry);
+    const retry = options.retry === undefined
+      ? undefined
+      : checkRetryOptions(options.retry, this.#clientBaseMs);
     const routes = this.#routesByUrn.get(urn) ?? [];
     const conflictingRoute = routes.find((route) =>
       route.queue === undefined || queue === undefined || route.queue === queue

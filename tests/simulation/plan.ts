@@ -203,9 +203,9 @@ function drawOptions(chance: Chance, isLongRun: boolean): BabelQueueOptions {
 
 function drawRetry(chance: Chance): RetryOptions {
   const baseMs = chance.pick([0, undefined, 10, 1_000]);
+  const multiplier = chance.pick([1, 2]);
   return {
-    ...(baseMs === undefined ? {} : { baseMs }),
-    multiplier: chance.pick([1, 2]),
+    ...(baseMs === undefined ? {} : { baseMs, multiplier }),
     maxMs: chance.pick([0, 5_000]),
     jitter: chance.pick(["none", "full"] as const),
     maxLocalDelayMs: chance.pick([100, 2_000, 30_000]),

@@ -294,6 +294,14 @@ test("handle() throws for an invalid `retry`, and names the field", () => {
   assert.throws(() => bq.handle(URN, noop, { retry: 5 as never }), /'retry'.*an object/);
 });
 
+test("handle() and handleBatch() refuse a multiplier without baseMs, and register nothing", () => {
+  const bq = new BabelQueue(memory());
+  const refusal = { code: "invalid_option", message: /'retry\.multiplier'.*set 'retry\.baseMs'/ };
+  assert.throws(() => bq.handle(URN, noop, { retry: { multiplier: 2 } }), refusal);
+  assert.throws(() => bq.handleBatch(URN, noop, { retry: { multiplier: 2 } }), refusal);
+  assert.doesNotThrow(() => bq.handle(URN, noop, { retry: { baseMs: 100, multiplier: 2 } }));
+});
+
 const CAPPED = { maxMs: 30_000 };
 // `client` is the client's `retry` option, and `retry` is the handler's.
 const RETRY_CAPS = [

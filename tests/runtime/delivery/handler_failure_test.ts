@@ -250,7 +250,7 @@ const BACKOFFS: readonly {
   },
   {
     what: "is zero without baseMs",
-    retry: { multiplier: 2, maxMs: 50 },
+    retry: { maxMs: 50 },
     random: 0.5,
     delaysMs: [0, 0, 0, 0],
   },

@@ -13,6 +13,7 @@
 import { BabelQueue, type BabelQueueOptions, memory } from "@bq/core";
 import type { KeyOf, RateLimitStore } from "@bq/core/types";
 import assert from "node:assert/strict";
+import { DEFAULT_FLOW, resolveFlow } from "../../../runtime/api/flow_options.ts";
 import { advanceUntilSettled, latch, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { maxCountWithin, withFlow } from "./fixture.ts";
@@ -168,11 +169,35 @@ test("a key function that throws or returns an object fails only that message", 
     assert.match(`${seen.of("failed")[1]!.error}`, /: no$/);
   }));
 
+for (const where of ["the client", "run()"]) {
+  test(`concurrency: { max } on ${where} runs that many handlers, and needs no keys`, () => {
+    const options = { concurrency: { max: 5 } };
+    return withFlow(where === "run()" ? {} : options, async ({ bq, clock, put }) => {
+      let startCount = 0;
+      bq.handle(URN, async () => {
+        startCount++;
+        await clock.sleep(1_000);
+      });
+      await put(8);
+      void bq.run(where === "run()" ? options : {});
+      await clock.advance(500);
+      assert.equal(startCount, 5);
+      await clock.advance(2_000);
+      assert.equal(startCount, 8);
+    });
+  });
+}
+
+test("concurrency: { max } keeps the client's perKey and shared caps, as a number does", () => {
+  const client = resolveFlow({ concurrency: { perKey: 1, shared: { max: 20 } } }, DEFAULT_FLOW);
+  assert.deepEqual(resolveFlow({ concurrency: { max: 5 } }, client), { ...client, concurrency: 5 });
+});
+
 const VALID_LIMIT = { max: 1, perMs: 1 };
 const INVALID_OPTIONS: { what: string; options: unknown; message: RegExp }[] = [
   {
-    what: "a concurrency object without perKey",
-    options: { concurrency: { max: 5 } },
+    what: "a lookAhead without perKey",
+    options: { concurrency: { max: 5, lookAhead: 10 } },
     message: /'concurrency.perKey' to undefined/,
   },
   {

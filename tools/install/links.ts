@@ -17,7 +17,7 @@ import { startRegistry } from "./registry_server.ts";
 /** The `deno.json` shown in `docs/getting-started/install.md`. */
 const DENO_CONFIG = {
   links: ["../bq"],
-  imports: { "@bq/core": "jsr:@bq/core", "@bq/redis": "jsr:@bq/redis" },
+  tasks: { bq: "deno run -A @bq/cli/bin" },
 };
 
 /** Clones the repository next to a project that is configured only by `deno.json`, and runs it. */
@@ -39,7 +39,7 @@ export async function checkLinkedClone(setup: Setup, repository: string): Promis
     await project.expectOnPlatform("deno", ["add", "npm:zod"]);
     project.write("later.ts", `import "zod";\nimport "./message.ts";\n`);
     await project.expectOnPlatform("deno", [...runArgs, "later.ts"], HANDLED_OUTPUT);
-    const statsArgs = ["jsr:@bq/cli/bin", "stats", "linked", "--url", setup.redisUrl];
+    const statsArgs = ["@bq/cli/bin", "stats", "linked", "--url", setup.redisUrl];
     await project.expectOnPlatform("deno", [
       ...runArgs,
       "--allow-read",
@@ -56,6 +56,9 @@ export async function checkLinkedClone(setup: Setup, repository: string): Promis
         JSR_URL: emptyRegistry.url,
       });
     }
+
+    const ownRequests = emptyRegistry.requests.filter((path) => path.startsWith("/@bq/"));
+    if (ownRequests.length > 0) project.addProblem(`asked JSR for ${ownRequests.join(", ")}`);
   } finally {
     await emptyRegistry.stop();
   }

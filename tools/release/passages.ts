@@ -55,9 +55,9 @@ export const PASSAGES: readonly Passage[] = [
     paragraphs: [
       `${PUBLISHED_NOTICE} Create a project with the core and your broker's package:`,
       shellBlock(
-        "mkdir orders",
-        "cd orders",
-        `echo '${CLI_TASK_CONFIG}' > deno.json`,
+        // The commands are chained, so that a failed `mkdir` leaves existing files alone.
+        "mkdir orders && cd orders &&",
+        `echo '${CLI_TASK_CONFIG}' > deno.json &&`,
         "deno add jsr:@bq/core jsr:@bq/redis",
       ),
     ],

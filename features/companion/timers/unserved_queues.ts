@@ -6,6 +6,9 @@
  * at the queue's next due time now and then, and steps in once a timer is well overdue. Only the
  * publisher does this, because the store does not know which broker a timer belongs to.
  *
+ * A queue with counts from the last day has a worker of this library, which is only stopped. Its
+ * timers stay in the store, where they can still be cancelled or replaced.
+ *
  * The watch never keeps the process alive. So if every publisher has exited, the timers wait until
  * one stores another timer for that queue.
  *
@@ -17,11 +20,11 @@ import { callAsPromise, withTimeout } from "../../../internal/util/timeouts.ts";
 import { outsideTrace } from "../../../internal/util/trace_context.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import type { Names } from "../store/names.ts";
-import type { CompanionStore } from "../store/store.ts";
+import { type CompanionStore, KEPT_MS } from "../store/store.ts";
 import { CALL_TIMEOUT_MS, type StoreCalls } from "../store/store_calls.ts";
 import type { Releaser } from "./releaser.ts";
 
-/** A timer that is this late has no worker. Workers claim a timer within a quarter of a second. */
+/** A timer that is this late has no running worker. Workers claim within a quarter of a second. */
 const OVERDUE_MS = 10_000;
 
 /** The longest time between two looks, which bounds the delay of other publishers' timers. */
@@ -105,20 +108,34 @@ export class UnservedQueues {
     this.#watches.delete(queue);
   }
 
-  /** Releases the queue's timers if one is overdue. Returns the time of the next look, if any. */
+  /**
+   * Releases the queue's timers if one is overdue, and no worker has served the queue for a day.
+   * Returns the time of the next look, if any.
+   */
   async #look(queue: string): Promise<number> {
-    const { host: { clock, closing }, names } = this.#parts;
+    const { host: { clock }, names } = this.#parts;
     const fullName = names.of(queue);
-    // This call bypasses `StoreCalls`, because an idle publisher must not report an outage.
-    const { nextDueAtMs = Infinity } = await withTimeout(
+    const { nextDueAtMs = Infinity } = await this.#readSilently(
+      (signal) => this.#store.count(fullName, signal, 1),
+    );
+    if (nextDueAtMs + OVERDUE_MS > clock.now()) return nextDueAtMs + OVERDUE_MS;
+    const servedMinutes = await this.#readSilently(
+      (signal) => this.#store.minutes(fullName, clock.now() - KEPT_MS, signal),
+    );
+    if (servedMinutes.length > 0) return clock.now() + MAX_LOOK_INTERVAL_MS;
+    return await this.#releaseDue(fullName, queue);
+  }
+
+  /** Bypasses `StoreCalls`, because an idle publisher must not report an outage. */
+  #readSilently<T>(read: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    const { clock, closing } = this.#parts.host;
+    return withTimeout(
       CALL_TIMEOUT_MS,
       clock,
       closing,
-      (signal) => callAsPromise(() => this.#store.count(fullName, signal, 1)),
+      (signal) => callAsPromise(() => read(signal)),
       () => new Error("the store did not answer"),
     );
-    const isOverdue = nextDueAtMs + OVERDUE_MS <= clock.now();
-    return isOverdue ? await this.#releaseDue(fullName, queue) : nextDueAtMs + OVERDUE_MS;
   }
 
   /** Releases timers until none is due, or a release fails. Returns the time of the next look. */

@@ -12,7 +12,16 @@ import type { BabelQueue } from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
 import { withOverrides } from "../../../features/testing/suite/checked_transport.ts";
 import { test } from "../../fixtures/harness.ts";
-import { BROKERS, HOUR, SECOND, start, URN, warningsOf, withFixture } from "./fixture.ts";
+import {
+  BROKERS,
+  type Fixture,
+  HOUR,
+  SECOND,
+  start,
+  URN,
+  warningsOf,
+  withFixture,
+} from "./fixture.ts";
 
 /** Returns the number of messages that another SDK would see. */
 async function readyInBroker(bq: BabelQueue): Promise<number> {
@@ -20,6 +29,14 @@ async function readyInBroker(bq: BabelQueue): Promise<number> {
 }
 
 const looksIn = (calls: string[]): number => calls.filter((name) => name === "count").length;
+
+/** Runs a worker that handles one message, and stops. */
+async function runWorkerOnce({ client, clock }: Fixture): Promise<void> {
+  const { bq } = client();
+  await bq.publish(URN, {});
+  await start(bq.handle(URN, () => {}), clock);
+  await Promise.all([bq.close(), clock.advance(SECOND)]);
+}
 
 test("a publisher sends its timers ten seconds late if no worker does, and then stops looking", () =>
   withFixture(BROKERS.redis, async ({ calls, client, clock }) => {
@@ -67,6 +84,63 @@ test("a publisher leaves the timers to a worker in another process", () =>
     await clock.advance(60 * SECOND);
     assert.equal(worker.seen.of("handled").length, 1);
     assert.equal(publishes, 0);
+  }));
+
+test("while a queue's worker is stopped, an overdue timer can still be cancelled", () =>
+  withFixture(BROKERS.redis, async (fixture) => {
+    await runWorkerOnce(fixture);
+    const { bq } = fixture.client();
+    await bq.publish(URN, {}, { delayMs: SECOND, messageId: "cart-7", cancelable: true });
+    await fixture.clock.advance(2 * HOUR);
+    assert.equal(await readyInBroker(bq), 0);
+    assert.equal(await bq.cancel("cart-7"), true);
+  }));
+
+test("a publisher looks each hour at a stopped worker's queue, and sends its timers after a day", () =>
+  withFixture(BROKERS.redis, async (fixture) => {
+    await runWorkerOnce(fixture);
+    const { bq } = fixture.client();
+    await bq.publish(URN, {}, { delayMs: SECOND });
+    await fixture.clock.advance(60 * SECOND);
+    fixture.calls.length = 0;
+    await fixture.clock.advance(23 * HOUR);
+    assert.equal(looksIn(fixture.calls), 23);
+    assert.equal(await readyInBroker(bq), 0);
+
+    await fixture.clock.advance(HOUR);
+    assert.equal(await readyInBroker(bq), 1);
+  }));
+
+test("a publisher does not read the queue's counts while a worker releases timers on time", () =>
+  withFixture(BROKERS.redis, async ({ calls, client, clock }) => {
+    await start(client().bq.handle(URN, () => {}), clock);
+    await client().bq.publish(URN, {}, { delayMs: 5 * SECOND });
+    await clock.advance(60 * SECOND);
+    assert.equal(calls.includes("minutes"), false);
+  }));
+
+test("a publisher that cannot read the queue's counts keeps the timer, and retries after a minute", () =>
+  withFixture(BROKERS.redis, async (fixture) => {
+    const { bq, seen } = fixture.client();
+    await bq.publish(URN, {}, { delayMs: SECOND });
+    fixture.fault = (method) =>
+      method === "minutes" ? Promise.reject(new Error("connection refused")) : undefined;
+    await fixture.clock.advance(30 * SECOND);
+    assert.equal(await readyInBroker(bq), 0);
+    assert.deepEqual(warningsOf(seen), []);
+
+    fixture.fault = undefined;
+    await fixture.clock.advance(60 * SECOND);
+    assert.equal(await readyInBroker(bq), 1);
+  }));
+
+test("a publisher's own release does not count as a worker, so it also sends a later timer", () =>
+  withFixture(BROKERS.redis, async ({ client, clock }) => {
+    const { bq } = client();
+    await bq.publish(URN, {}, { delayMs: SECOND });
+    await bq.publish(URN, {}, { delayMs: 300 * SECOND });
+    await clock.advance(310 * SECOND);
+    assert.equal(await readyInBroker(bq), 2);
   }));
 
 test("a client with a worker on the queue does not look", () =>

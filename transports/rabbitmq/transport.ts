@@ -415,10 +415,7 @@ async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<Ra
   // With `queues: "leave"`, the transport does not even check a queue.
   const mayRenew = deadLetterQueue !== undefined && transport.options.declare !== false &&
     nameProblemOf(deadLetterQueue) === undefined;
-  if (mayRenew) {
-    const hasDefaultName = deadLetterQueue === `${book.queue}.dlq`;
-    void receiving.queues.renewals.keepRenewing(deadLetterQueue, hasDefaultName, book.stopped);
-  }
+  if (mayRenew) void receiving.queues.renewals.keepRenewing(deadLetterQueue, book.stopped);
   return source;
 }
 

@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
-import { eventually, test } from "../../fixtures/harness.ts";
+import { test } from "../../fixtures/harness.ts";
 import { assertDefaultRetries } from "../default_options.ts";
 import { ONE_MESSAGE, withFixture } from "./fixture.ts";
 
@@ -17,13 +17,13 @@ const ignore = await absentRabbitmq({ own: true });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 
 test(
-  "rabbitmq: a worker whose handlers succeed declares an empty dead-letter queue, and does not warn",
+  "rabbitmq: a worker whose handlers succeed declares no dead-letter queue, and does not warn",
   () =>
     withFixture(broker(), async ({ admin, client, queue }) => {
       const { bq, seen } = client();
       await bq.publish(SAMPLE_URN, {});
       assert.equal((await bq.handle(SAMPLE_URN, () => {}).consume(ONE_MESSAGE)).handled, 1);
-      await eventually(async () => await admin.count(`${queue}.dlq`) === 0);
+      assert.equal(await admin.count(`${queue}.dlq`), null);
       assert.deepEqual(seen.of("warning"), []);
     }),
   { ignore },

@@ -134,10 +134,6 @@ export class Queues {
     this.renewals = new Renewals({
       withChannel: (request) => this.#withChannel(request),
       check: (queue) => this.#channelBudget.run(() => this.count(queue)),
-      declareDeadLetterQueue: options.declare === "passive"
-        ? undefined
-        : (queue) =>
-          this.#channelBudget.run(() => this.#declareMissing(queue, this.#argumentsFor(true))),
       isVersion3: () => brokerVersionOf(broker.connection)?.startsWith("3.") === true,
     }, clock);
     broker.watch(() => {

@@ -4,7 +4,8 @@
  * AMQP does not show policies, so the queues are renewed whether or not one applies.
  *
  * - A delay queue is renewed when a publish checks it again, which happens every `RENEW_MS`.
- * - A dead-letter queue is renewed every `RENEW_MS` while a worker is subscribed.
+ * - A dead-letter queue is renewed every `RENEW_MS` while a worker is subscribed. It is never
+ *   declared here, because every temporary work queue would then leave a durable queue behind.
  *
  * @module
  */
@@ -20,18 +21,19 @@ import { delayOfQueue, RENEW_MS } from "./delays.ts";
  */
 const MAX_SHORT_DELAY_MS = 30_000;
 
+/** The wait before a missing dead-letter queue is checked again. The broker logs each miss. */
+const RECHECK_MISSING_MS = 300_000;
+
 /** Access to the broker. Each call rejects with the broker's error. */
 export interface RenewalCalls {
   /** Runs a request on a new channel, and then closes the channel. */
   withChannel<T>(request: (channel: RabbitChannel) => Promise<T>): Promise<T>;
   /** Makes a passive declaration, which renews a classic queue. */
   check(queue: string): Promise<unknown>;
-  /** Declares a missing dead-letter queue. Undefined if the options forbid declarations. */
-  readonly declareDeadLetterQueue: ((queue: string) => Promise<void>) | undefined;
   isVersion3(): boolean;
 }
 
-/** Renews queues on one connection. The broker logs every refusal, so none is provoked twice. */
+/** Renews queues on one connection. The broker logs every refusal, so few are provoked. */
 export class Renewals {
   readonly #calls: RenewalCalls;
   readonly #clock: Clock;
@@ -40,8 +42,8 @@ export class Renewals {
   readonly #pendingGets: Set<string> = new Set();
   /** Queues whose renewal the broker has refused with ACCESS_REFUSED (403). */
   readonly #forbiddenQueues: Set<string> = new Set();
-  /** Dead-letter queues that are missing and could not be declared. */
-  readonly #missingQueues: Set<string> = new Set();
+  /** When each missing dead-letter queue was last checked, on the scale of `clock.elapsed()`. */
+  readonly #missedAtMs: Map<string, number> = new Map();
 
   constructor(calls: RenewalCalls, clock: Clock) {
     this.#calls = calls;
@@ -87,42 +89,31 @@ export class Renewals {
     if (message && !this.#calls.isVersion3()) channel.nack(message, false, true);
   }
 
-  /**
-   * Renews a dead-letter queue now, and then regularly until `stopped` aborts. Never rejects.
-   *
-   * @param mayDeclare False if the user has named the queue. Its owner may be about to declare it
-   *   with arguments, which would fail if it existed without them.
-   */
-  async keepRenewing(queue: string, mayDeclare: boolean, stopped: AbortSignal): Promise<void> {
+  /** Renews a dead-letter queue now, and then regularly until `stopped` aborts. Never rejects. */
+  async keepRenewing(queue: string, stopped: AbortSignal): Promise<void> {
     while (!stopped.aborted && !this.#forbiddenQueues.has(queue)) {
-      if (!this.#missingQueues.has(queue)) await this.#renewDeadLetterQueue(queue, mayDeclare);
+      // Another worker may have created a missing queue since the last check.
+      const sinceMissMs = this.#clock.elapsed() - (this.#missedAtMs.get(queue) ?? -Infinity);
+      if (sinceMissMs >= RECHECK_MISSING_MS) await this.#renewDeadLetterQueue(queue);
       await sleep(this.#clock, RENEW_MS, stopped);
     }
   }
 
   /** Records that a queue has accepted a dead letter, and so exists. */
   recordDeadLetter(queue: string): void {
-    this.#missingQueues.delete(queue);
+    this.#missedAtMs.delete(queue);
   }
 
-  /** Declares the queue if it is missing, so that the next check does not miss it again. */
-  async #renewDeadLetterQueue(queue: string, mayDeclare: boolean): Promise<void> {
+  async #renewDeadLetterQueue(queue: string): Promise<void> {
+    // Record a miss first, so that a dead letter written during the check removes the record.
+    this.#missedAtMs.set(queue, this.#clock.elapsed());
     try {
-      return void await this.#calls.check(queue);
+      await this.#calls.check(queue);
     } catch (error) {
-      if (!isMissingQueue(error)) return this.#recordIfForbidden(queue, error);
+      if (isMissingQueue(error)) return;
+      this.#recordIfForbidden(queue, error);
     }
-    const { declareDeadLetterQueue } = this.#calls;
-    // Mark the queue first, so that a dead letter written meanwhile removes the mark.
-    this.#missingQueues.add(queue);
-    if (!mayDeclare || declareDeadLetterQueue === undefined) return;
-    try {
-      await declareDeadLetterQueue(queue);
-      this.#missingQueues.delete(queue);
-    } catch (error) {
-      // Without a reply code, the broker has not refused: the connection was lost, for example.
-      if (replyCodeOf(error) === undefined) this.#missingQueues.delete(queue);
-    }
+    this.#missedAtMs.delete(queue);
   }
 
   /** Any other error is temporary, and the next renewal tries again. */

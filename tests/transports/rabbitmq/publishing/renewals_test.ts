@@ -40,7 +40,7 @@ interface Watched {
   /** Skips 20 s once the transport is idle, and waits for the requests that this causes. */
   skipInterval(): Promise<void>;
   /** Subscribes as a worker does, and waits for the first renewal. */
-  subscribe(deadLetterQueue?: string): Promise<Subscription>;
+  subscribe(): Promise<Subscription>;
 }
 
 type Watch = (options?: RabbitmqOptions) => Promise<Watched>;
@@ -117,10 +117,10 @@ async function openWatched(
       nextSkip = new AbortController();
       await untilIdle();
     },
-    async subscribe(deadLetterQueue = `${fixture.queue}.dlq`) {
+    async subscribe() {
       const subscription = await transport.subscribe(fixture.queue, {
         prefetch: 10,
-        deadLetterQueue,
+        deadLetterQueue: `${fixture.queue}.dlq`,
         receiving: new AbortController().signal,
         lost: () => {},
       });
@@ -260,62 +260,66 @@ it(
 );
 
 it(
-  "a worker declares a plain dead-letter queue, and checks it every 20 s until it unsubscribes",
+  "a worker checks an existing dead-letter queue every 20 s until it unsubscribes",
   async ({ admin, queue }, watch) => {
     const deadLetterQueue = `${queue}.dlq`;
+    await admin.declare(deadLetterQueue);
     const watched = await watch();
     const subscription = await watched.subscribe();
-    assert.equal(await admin.count(deadLetterQueue), 0);
-    assert.equal(await admin.matches(deadLetterQueue, { durable: true }), true);
     await watched.skipInterval();
     await watched.skipInterval();
     await subscription.close();
     await watched.skipInterval();
     // The checks are at 0 s, 20 s and 40 s.
     assert.equal(watched.count("checkQueue", deadLetterQueue), 3);
-    assert.equal(watched.count("assertQueue", deadLetterQueue), 1);
+    assert.equal(watched.count("assertQueue", deadLetterQueue), 0);
   },
 );
 
 it(
-  "a worker leaves a dead-letter queue with another name for its owner to declare",
+  "a worker checks a missing dead-letter queue every five minutes, and renews it once it exists",
   async ({ admin, queue }, watch) => {
-    const deadLetterQueue = `${queue}-errors`;
+    const deadLetterQueue = `${queue}.dlq`;
     const watched = await watch();
-    await watched.subscribe(deadLetterQueue);
-    await watched.skipInterval();
+    const countChecks = (): number => watched.count("checkQueue", deadLetterQueue);
+    const skipIntervals = async (count: number): Promise<void> => {
+      for (let skipped = 0; skipped < count; skipped++) await watched.skipInterval();
+    };
+    await watched.subscribe();
+    // Five minutes are 15 intervals.
+    await skipIntervals(14);
+    assert.equal(countChecks(), 1);
+    await skipIntervals(1);
+    assert.equal(countChecks(), 2);
     assert.equal(await admin.count(deadLetterQueue), null);
-    assert.equal(watched.count("checkQueue", deadLetterQueue), 1);
+
+    // Another worker creates the queue, which the check at ten minutes finds.
+    await admin.declare(deadLetterQueue);
+    await skipIntervals(15);
+    assert.equal(countChecks(), 3);
+    await skipIntervals(2);
+    assert.equal(countChecks(), 5);
   },
 );
 
-for (const reason of ["queues: 'passive'", "a missing permission"]) {
-  it(
-    `with ${reason}, a missing dead-letter queue is checked again only after a dead letter`,
-    async (fixture, watch) => {
-      const { admin, queue } = fixture;
-      const deadLetterQueue = `${queue}.dlq`;
-      await admin.declare(queue);
-      const watched = await watch(
-        reason === "a missing permission"
-          ? { url: await createUser("^$", `^${queue}`) }
-          : { queues: "passive" },
-      );
-      const subscription = await watched.subscribe();
-      await watched.skipInterval();
-      await watched.skipInterval();
-      assert.equal(watched.count("checkQueue", deadLetterQueue), 1);
-      assert.equal(await admin.count(deadLetterQueue), null);
+it(
+  "a worker renews a dead-letter queue that was missing every 20 s once it has written a dead letter",
+  async (fixture, watch) => {
+    const deadLetterQueue = `${fixture.queue}.dlq`;
+    const watched = await watch();
+    const subscription = await watched.subscribe();
+    await watched.skipInterval();
+    await watched.skipInterval();
+    assert.equal(watched.count("checkQueue", deadLetterQueue), 1);
+    assert.equal(await fixture.admin.count(deadLetterQueue), null);
 
-      await admin.declare(deadLetterQueue);
-      await settleNewMessage(fixture, subscription, deadLetterTo(deadLetterQueue));
-      const checksBefore = watched.count("checkQueue", deadLetterQueue);
-      await watched.skipInterval();
-      await watched.skipInterval();
-      assert.equal(watched.count("checkQueue", deadLetterQueue) - checksBefore, 2);
-    },
-  );
-}
+    await settleNewMessage(fixture, subscription, deadLetterTo(deadLetterQueue));
+    const checksBefore = watched.count("checkQueue", deadLetterQueue);
+    await watched.skipInterval();
+    await watched.skipInterval();
+    assert.equal(watched.count("checkQueue", deadLetterQueue) - checksBefore, 2);
+  },
+);
 
 it(
   "a worker with no permission on its dead-letter queue stops checking it once the broker refuses",

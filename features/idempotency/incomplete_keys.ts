@@ -2,8 +2,9 @@
  * Recognizes an _incomplete_ idempotency key: one whose template printed a missing field or an
  * object, as in `order:undefined`. `identity.ts` decides what such a key counts for.
  *
- * The same words can be part of the payload's own text, such as an error's message. They then say
- * nothing about the template, and the key is complete.
+ * The same words can be part of a sentence in the payload, such as an error's message. They then
+ * say nothing about the template, and the key is complete. A string without spaces is not excused,
+ * because the publisher may have built `order:undefined` by the same mistake.
  *
  * @module
  */
@@ -12,17 +13,17 @@ import { orUndefined } from "../../core/thrown.ts";
 
 /** What a template makes of a missing field, and of an object. */
 const MISSING_PART = /undefined|\[object /;
-/** A string that is only such a word comes from the same mistake, made by the publisher. */
-const ONLY_MISSING_PART = /^(?:undefined|\[object \w+\])$/;
+/** Any white space but that inside `[object Object]`. */
+const SPACE_BETWEEN_WORDS = /(?<!\[object)\s/;
 
 export function isIncompleteKey(key: string, data: unknown): boolean {
   return MISSING_PART.test(key) && MISSING_PART.test(withoutPayloadText(key, data));
 }
 
-/** Removes the payload's strings that contain a suspicious word, also in their JSON form. */
+/** Removes the payload's sentences that contain a suspicious word, also in their JSON form. */
 function withoutPayloadText(key: string, data: unknown): string {
   const texts = stringsIn(data)
-    .filter((text) => MISSING_PART.test(text) && !ONLY_MISSING_PART.test(text))
+    .filter((text) => MISSING_PART.test(text) && SPACE_BETWEEN_WORDS.test(text))
     .flatMap((text) => [text, JSON.stringify(text).slice(1, -1)]);
   // One string may contain another, so remove the longest first.
   const longestFirst = [...new Set(texts)].sort((a, b) => b.length - a.length);

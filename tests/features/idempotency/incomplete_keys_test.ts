@@ -124,7 +124,19 @@ for (
       repeat: "dead",
     },
     {
-      what: "such a text and a missing field",
+      what: "a publisher's own template with a missing field",
+      key: textKey,
+      data: { text: "order:undefined" },
+      repeat: "dead",
+    },
+    {
+      what: "a publisher's own template with an object",
+      key: textKey,
+      data: { text: "order:[object Object]" },
+      repeat: "dead",
+    },
+    {
+      what: "a sentence with 'undefined' and a missing field",
       key: (ctx: HandlerContext) => `${textKey(ctx)}:${orderKey(ctx)}`,
       data: { text: "Call to undefined method" },
       repeat: "dead",

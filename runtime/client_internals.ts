@@ -33,6 +33,8 @@ export function createInternals(parts: ClientParts, registration: Registration):
     handleInside: (outerMiddleware, message, handler, handleOptions) =>
       registration.addHandler(message, handler, handleOptions, false, outerMiddleware),
     beforeEnd: (listener) => void (runner.beforeEnd = listener),
+    beforePlainHandler: (check) => void (runner.beforePlainHandler = check),
+    handles: (urn, name) => router.find(urn, name) !== undefined,
     plugins: () => runner.plugins,
     definedQueues: () => router.queuesOfDefinitions,
     summary: () => ({

@@ -150,6 +150,7 @@ export function withTransaction<
           runHandler,
         );
       await (heldClaim ? work(heldClaim) : runWithClaim(store, settings, ctx, ownIdentity, work));
+      if (!handlerRan && isWorkerContext(ctx)) ctx["~run"].wasSkippedByMark = true;
       return { wasSkipped: !handlerRan, result };
     };
     if (!isWorkerContext(ctx)) return (await transact()).result;

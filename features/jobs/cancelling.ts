@@ -12,6 +12,9 @@
  * Several messages can carry one id, for example if the outbox publishes a row twice. After a
  * cancel, a message's `created_at` shows whether it is a new job or a duplicate that must not run.
  *
+ * An id can be cancelled without a message. If one is published later, it may be the message that
+ * the cancel was meant for, or a new job. So it neither runs nor vanishes, but is dead-lettered.
+ *
  * A cancel can be too late once the job has its slot. From another process, it can be too late up to
  * two round trips to the store and 10 ms earlier; see `start_reads.ts`. If the handler has already
  * returned, the record keeps its result, unless the cancel made `next()` throw in user middleware.
@@ -22,10 +25,11 @@
  * @module
  */
 
+import { NonRetriableError } from "../../core/errors.ts";
 import { projectionOf } from "../../core/projection.ts";
 import { decodeTimer } from "../companion/timers/timer.ts";
 import { type Groups, type Part, partIdsIn } from "./groups.ts";
-import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
+import { holdsId, isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import { belongsToOtherStart } from "./starts.ts";
 
@@ -132,6 +136,29 @@ export function isNewJobAfterCancel(record: JobRecord | undefined, body: Uint8Ar
       (record.droppedCreatedAt ?? record.group?.splitFrom?.createdAtMs ?? Infinity);
 }
 
+/** Returns true for a message that was created after a cancel which has met no message yet. */
+export function followsIdleCancel(record: JobRecord | undefined, body: Uint8Array): boolean {
+  return record?.state === "cancelled" && record.isDropped === true &&
+    record.droppedCreatedAt === undefined && (readCreatedAt(body) ?? 0) > lastCancelTime(record)!;
+}
+
+/**
+ * Spends such a cancel on the message in `body`, and returns the error that dead-letters it. The
+ * stored time is a millisecond before the message's, so that a redrive counts as a new job.
+ */
+export async function spendIdleCancel(
+  records: Records,
+  id: string,
+  job: VersionedRecord,
+  body: Uint8Array,
+): Promise<NonRetriableError> {
+  await markDropped(records, id, job, { createdAtMs: readCreatedAt(body)! - 1 });
+  return new NonRetriableError(
+    `Cannot run job '${id}': its id was cancelled before this message was published. To run it, ` +
+      "redrive it. To reuse a cancelled id, publish with jobs.publish()",
+  );
+}
+
 /** Returns true if a message was created while a cancelled record, now expired, held its id. */
 export function precedesExpiry({ expiresAtMs }: JobRecord, body: Uint8Array): boolean {
   return (readCreatedAt(body) ?? Infinity) < expiresAtMs;
@@ -182,9 +209,10 @@ async function markCancelled(
   let original: JobRecord | undefined;
   const job = await records.change(
     id,
-    (record) => {
-      original = record;
+    (stored) => {
       const updatedAtMs = records.now();
+      const record = holdsId(stored, updatedAtMs) ? stored : undefined;
+      original = record;
       const expiresAtMs = Math.max(record?.expiresAtMs ?? 0, updatedAtMs + UNFINISHED_RETENTION_MS);
       // Another message may have been published since the last cancel, so advance the cancel's
       // time. A part has only one message, and does not need this.

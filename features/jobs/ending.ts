@@ -10,9 +10,9 @@
 
 import { markDropped } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
-import { expiryOf, isFinal, isUsableId, type Retention, toErrorFields } from "./record_format.ts";
+import { isFinal, isUsableId, lifetimeOf, type Retention, toErrorFields } from "./record_format.ts";
 import type { Records } from "./record_store.ts";
-import { isForeignTo } from "./split_messages.ts";
+import { hasOtherUrn, isForeignTo } from "./split_messages.ts";
 
 /** A message that will not be delivered again unless someone resends it. */
 export interface EndedMessage {
@@ -47,7 +47,7 @@ export async function failJobOfMessage(
     (record) => {
       // The same id can be on two queues, or be reused. So the record must match the message's
       // queue, its URN if both are known, and its version if the record has one.
-      isSameJob = record?.queue === queue && (!urn || !record.urn || record.urn === urn) &&
+      isSameJob = record?.queue === queue && !hasOtherUrn(record, { urn }) &&
         !isForeignTo(record, { messageVersion, seed });
       wasUnfinished = isSameJob && !isFinal(record!.state);
       if (!wasUnfinished) return undefined;
@@ -56,7 +56,7 @@ export async function failJobOfMessage(
         record: {
           ...failedRecord,
           ...toErrorFields(error, failedRecord.updatedAtMs, records.link.host),
-          expiresAtMs: expiryOf(failedRecord, retention),
+          ...lifetimeOf(failedRecord, retention),
         },
       };
     },

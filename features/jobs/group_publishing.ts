@@ -11,6 +11,7 @@ import { projectionOf } from "../../core/projection.ts";
 import { uuid } from "../../core/uuid.ts";
 import { within } from "../../internal/util/trace_context.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
+import { queueOf } from "../../runtime/api/message.ts";
 import { reportThrown } from "../../runtime/publish/publish_errors.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { decodeTimer } from "../companion/timers/timer.ts";
@@ -73,7 +74,7 @@ export class GroupPublisher {
       const existingJob: VersionedRecord = options.messageId === undefined
         ? {}
         : await records.read(id).catch(reportAndThrow);
-      const startsNewJob = shouldStart(prepared, existingJob.record, restart);
+      const startsNewJob = shouldStart(prepared, existingJob.record, records.now(), restart);
       if (!startsNewJob && mustAwaitReplicas) {
         // A master that is cut off may be the only server with this record.
         await records.awaitReplicas(id, existingJob.version!).catch(throwWriteError);
@@ -102,10 +103,11 @@ export class GroupPublisher {
           `Cannot publish job '${id}' with ${after.length} parts: ${reason}`,
         );
       }
-      const { signal, timeoutMs, queue } = options;
+      // A plugin may rewrite the queue. It sees each part too, so give it the same name to start from.
+      const { signal, timeoutMs, queue = queueOf(message) ?? this.#client.queue } = options;
       const traceId = await this.#traceIdOf(prepared, startsNewJob ? undefined : existingJob.record)
         .catch(reportAndThrow);
-      const origin = { signal, timeoutMs, queue, traceId } as PartOrigin;
+      const origin = { signal, timeoutMs, urn: prepared.urn, queue, traceId } as PartOrigin;
       // Outside the parent's span, the `otel` plugin might begin a new trace for each part.
       const parts = await within(
         captured.trace,

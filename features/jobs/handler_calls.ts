@@ -9,12 +9,12 @@
  */
 
 import { DeferError } from "../../core/errors.ts";
-import { codeOf } from "../../core/thrown.ts";
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
-import { type Groups, statusesOf } from "./groups.ts";
+import type { Groups } from "./groups.ts";
 import type { JobRun } from "./job_run.ts";
 import { assertPartsAreDone, partsGoneError, partsUnreadableError } from "./part_check.ts";
+import { statusesForParent } from "./part_results.ts";
 import {
   type HandlerOutput,
   hasOutput,
@@ -101,13 +101,13 @@ export class HandlerCalls {
     if (ctx["~run"].reason) throw ctx["~run"].reason;
     assertPartsAreDone(ctx, parentRecord.group!, parts, this.#records.now());
     const areAllDone = parts.every(({ record }) => record?.state === "done");
-    return areAllDone ? statusesOf(parts, parentRecord) : undefined;
+    return areAllDone ? statusesForParent(parts, parentRecord) : undefined;
   }
 
   /**
    * Returns what to store for a handler's return value. A one-expression handler may return a value
    * that cannot be stored, such as a `Response`. Its work has still succeeded, so the job is done,
-   * and its record gets the reason instead. An oversized result throws.
+   * and its record gets the reason instead.
    */
   #toOutput(value: unknown, ctx: MessageContext): HandlerOutput {
     // A handler that was skipped because of its mark returns nothing. Keep the stored result then.
@@ -115,7 +115,6 @@ export class HandlerCalls {
     try {
       return { result: toStorable(value, "result", ctx), resultError: undefined };
     } catch (error) {
-      if (codeOf(error) === "non_retriable") throw error;
       const resultError = describeRefusal(error, ctx);
       if (!this.#warnedUrns.has(ctx.urn)) {
         this.#warnedUrns.set(ctx.urn, true);
@@ -169,8 +168,10 @@ export class HandlerCalls {
   async #readParts(ctx: MessageContext, run: JobRun | undefined): Promise<JobStatus[]> {
     if (!run?.isParent) return [];
     // An empty list would look like a job whose parts have all succeeded.
-    if (run.parentRecord === undefined) throw partsUnreadableError(ctx.messageId);
-    return await this.#groups.readPartStatuses(run.parentRecord).catch(throwStoreOutage);
+    const { parentRecord } = run;
+    if (parentRecord === undefined) throw partsUnreadableError(ctx.messageId);
+    const parts = await this.#groups.readParts(parentRecord.group).catch(throwStoreOutage);
+    return statusesForParent(parts, parentRecord);
   }
 }
 

@@ -18,11 +18,11 @@ import { MAX_DELAY_MS } from "../../runtime/api/retry.ts";
 import { versionOf } from "../companion/timers/versions.ts";
 import { precedesCancel } from "./cancelling.ts";
 import {
-  expiryOf,
   type HandlerOutput,
   hasOutput,
   isFinal,
   type JobRecord,
+  lifetimeOf,
   type Retention,
   toErrorFields,
   UNFINISHED_RETENTION_MS,
@@ -30,6 +30,7 @@ import {
 import { stringifyStored } from "./record_json.ts";
 import type { Edit, Records, VersionedRecord } from "./record_store.ts";
 import {
+  hasOtherUrn,
   isForeignTo,
   isOwnedBy,
   type MessageOfJob,
@@ -48,7 +49,7 @@ const HEARTBEAT_INTERVAL_MS = 30_000;
 const MIN_RETENTION_WHEN_DUE_MS = UNFINISHED_RETENTION_MS / 2;
 
 /** The fields of a record that a run sets. */
-export interface RunChange extends Pick<JobRecord, "state">, HandlerOutput {
+export interface RunChange extends Pick<JobRecord, "state" | "wasSkipped">, HandlerOutput {
   /** What a failed attempt threw. It is wrapped because the thrown value can be undefined. */
   readonly failure?: { readonly error: unknown };
   /** The time until the job's next run, which the record must outlast. */
@@ -102,8 +103,15 @@ export class JobRun implements MessageOfJob {
   /** True when the handler has returned a result, and the record is `done` without one. */
   get isResultMissing(): boolean {
     const { record } = this.storedJob;
-    return record?.state === "done" && record.result === undefined &&
-      hasOutput(this.handlerOutput);
+    return record?.state === "done" && addsResult(record, this.completion);
+  }
+
+  /** The change that ends the job after a successful run. Only a parent needs to know of a skip. */
+  get completion(): RunChange {
+    const { wasSkippedByMark } = this.#ctx["~run"];
+    const wasSkipped = this.storedJob.record?.parentId !== undefined &&
+      (this.handlerOutput === undefined || wasSkippedByMark);
+    return { ...this.handlerOutput, state: "done", wasSkipped: wasSkipped || undefined };
   }
 
   /** What this message is to the job's record, as last seen. */
@@ -124,6 +132,10 @@ export class JobRun implements MessageOfJob {
 
   get seed(): string | undefined {
     return seedIn(this.#ctx["~extendedMeta"]);
+  }
+
+  get urn(): string {
+    return this.#ctx.urn;
   }
 
   get consumer(): string {
@@ -309,6 +321,8 @@ export class JobRun implements MessageOfJob {
     { failure, delayMs = 0, ...change }: RunChange,
   ): JobRecord | undefined {
     if (isForeignTo(record, this)) return undefined;
+    // Another URN's job may have ended during this run. Only a redrive may change a job's URN.
+    if (hasOtherUrn(record, this) && !this.#isRevivingFailedJob) return undefined;
     // A parent whose record has expired would not own a new one, so it stores only how it ends.
     if (record === undefined && this.seed !== undefined && !isFinal(change.state)) return undefined;
     const { attempt, queue, urn } = this.#ctx;
@@ -317,8 +331,9 @@ export class JobRun implements MessageOfJob {
     const { state } = keptFields;
     // A duplicate of the message may have been skipped as already processed, and stored `done`
     // first, without a result. Add this run's result.
-    if (state === "done" && keptFields.result === undefined && hasOutput(change)) {
-      return { ...record!, result: change.result, resultError: change.resultError };
+    if (state === "done" && addsResult(record!, change)) {
+      const { result, resultError } = change;
+      return { ...record!, result, resultError, wasSkipped: undefined };
     }
     // A success overrides `failed`: a duplicate may have failed or been dropped during this run.
     const mayLeaveFailed = this.#isRevivingFailedJob ||
@@ -343,12 +358,12 @@ export class JobRun implements MessageOfJob {
     const isLastProgressObsolete = progress !== undefined || change.state === "done";
     const updatedAtMs = this.#records.now();
     const changedRecord = {
-      urn,
       ...keptFields,
       ...change,
       ...(failure && toErrorFields(failure.error, updatedAtMs, this.#records.link.host)),
       attempt,
       queue,
+      urn,
       progress,
       lastProgress: isLastProgressObsolete ? undefined : resumePoint,
       progressCreatedAt: this.#progress ? this.createdAtMs : keptFields.progressCreatedAt,
@@ -358,6 +373,13 @@ export class JobRun implements MessageOfJob {
     const isLongDelay = UNFINISHED_RETENTION_MS - delayMs < MIN_RETENTION_WHEN_DUE_MS;
     const addedMs = isLongDelay ? Math.ceil(Math.min(delayMs, MAX_DELAY_MS)) : 0;
     const recordWhenDue = { ...changedRecord, updatedAtMs: updatedAtMs + addedMs };
-    return { ...changedRecord, expiresAtMs: expiryOf(recordWhenDue, this.#retention) };
+    return { ...changedRecord, ...lifetimeOf(recordWhenDue, this.#retention) };
   }
+}
+
+/** Returns true if a done record lacks the outcome of its handler, and `change` has it. */
+function addsResult(record: JobRecord, change: RunChange): boolean {
+  if (record.result !== undefined) return false;
+  const hasHandlerRun = change.state === "done" && !change.wasSkipped;
+  return hasOutput(change) || (record.wasSkipped === true && hasHandlerRun);
 }

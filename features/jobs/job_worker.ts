@@ -27,7 +27,13 @@ import { codeOf } from "../../core/thrown.ts";
 import type { MessageContext, WaitingJobs } from "../../runtime/api/context.ts";
 import { isFinalFailure, requestedDelayMs } from "../../runtime/delivery/decide.ts";
 import { toDependencyError } from "../../runtime/delivery/outage.ts";
-import { isNewJobAfterCancel, markDropped, precedesExpiry } from "./cancelling.ts";
+import {
+  followsIdleCancel,
+  isNewJobAfterCancel,
+  markDropped,
+  precedesExpiry,
+  spendIdleCancel,
+} from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
 import { HandlerCalls, idInUseError, type JobRoute, tryStoreResult } from "./handler_calls.ts";
 import { JobRun, type RunChange } from "./job_run.ts";
@@ -42,7 +48,7 @@ import {
 } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import { partsRunningError, waitForRedrivenParts } from "./redrive_wait.ts";
-import { restartedRecord, restartIf } from "./restarting.ts";
+import { isNewJobAfterOldFailure, restartedRecord, restartIf } from "./restarting.ts";
 import { isForeignTo } from "./split_messages.ts";
 import { Splitter } from "./splitting.ts";
 import { StartReads } from "./start_reads.ts";
@@ -91,7 +97,12 @@ export class JobWorker {
     freeSlot: () => void,
   ): Promise<void> {
     if (!isUsableId(ctx.messageId)) return await next();
-    const run = await awaitStore(ctx, this.#beginRun(ctx));
+    const job = await awaitStore(ctx, this.#readJob(ctx));
+    const { body } = ctx.delivery;
+    if (followsIdleCancel(job.record, body)) {
+      throw await awaitStore(ctx, spendIdleCancel(this.#records, ctx.messageId, job, body));
+    }
+    const run = this.#beginRun(ctx, job);
     const { role, storedJob: { record } } = run;
     if (run.isSuperseded || role === "duplicate") return;
     if (role === "successor" && !isFinal(record!.state)) throw idInUseError(ctx);
@@ -108,7 +119,7 @@ export class JobWorker {
     ctx["~run"].beforeMark = async (isMarkLastStep) => {
       if (isMarkLastStep) {
         freeSlot();
-        await this.#writeWithRetries(ctx, () => run.write({ ...run.handlerOutput, state: "done" }));
+        await this.#writeWithRetries(ctx, () => run.write(run.completion));
       } else if (!hasOutput(run.handlerOutput)) {
         // With no result to write, only a read can reveal a cancel. Skip it if the store is down.
         if (!this.#records.link.calls.isDown) await ctx.untimed(run.checkForCancel());
@@ -122,7 +133,7 @@ export class JobWorker {
       freeSlot();
       await this.#writeWithRetries(
         ctx,
-        () => this.#finishJob(ctx, run, { ...run.handlerOutput, state: "done" }),
+        () => this.#finishJob(ctx, run, run.completion),
       );
       postponedMark?.resolve(!run.isCancelled);
     } finally {
@@ -147,7 +158,7 @@ export class JobWorker {
       await awaitStore(ctx, run.write({ state: "running" }));
       // Parts that were redriven together with this parent start at about the same time.
       if (record.group?.failed) {
-        await ctx.untimed(waitForRedrivenParts(this.#records.clock, ctx.signal));
+        await ctx.untimed(waitForRedrivenParts(this.#records.clock, ctx["~run"].signal()));
         await awaitStore(ctx, run.write({ state: "running" }));
       }
     }
@@ -169,7 +180,8 @@ export class JobWorker {
     );
   }
 
-  async #beginRun(ctx: MessageContext): Promise<JobRun> {
+  /** Reads the job's record, and replaces it if the message is a new job with an old job's id. */
+  async #readJob(ctx: MessageContext): Promise<VersionedRecord> {
     const { calls } = this.#records.link;
     // Fail fast, or an unresponsive store would keep each job in its slot until the call times out.
     // The worker's polling for due timers notices when the store is back.
@@ -180,10 +192,13 @@ export class JobWorker {
     });
     this.#hasLastReadFailed = false;
     if (job.expiredCancel) job = await this.#applyExpiredCancel(ctx, job, job.expiredCancel);
-    if (job.record?.state === "cancelled") {
-      const { body } = ctx.delivery;
-      job = await restartIf(this.#records, ctx, job, (record) => isNewJobAfterCancel(record, body));
-    }
+    const isNewJob = (record: JobRecord | undefined): boolean =>
+      isNewJobAfterCancel(record, ctx.delivery.body) ||
+      isNewJobAfterOldFailure(record, ctx, this.#records.now());
+    return isNewJob(job.record) ? await restartIf(this.#records, ctx, job, isNewJob) : job;
+  }
+
+  #beginRun(ctx: MessageContext, job: VersionedRecord): JobRun {
     const run = new JobRun(this.#records, ctx, job, this.#retention);
     this.#jobRuns.set(ctx["~run"], run);
     return run;
@@ -259,7 +274,7 @@ export class JobWorker {
     if (!isUsableId(ctx.messageId) || this.#deliveriesWithStoredFailure.has(ctx.delivery)) {
       return true;
     }
-    const run = await awaitStore(ctx, this.#beginRun(ctx));
+    const run = this.#beginRun(ctx, await awaitStore(ctx, this.#readJob(ctx)));
     if (run.isSuperseded) return true;
     await awaitStore(ctx, this.#finishJob(ctx, run, { state: "failed", failure: { error } }));
     if (run.role === "duplicate") return false;

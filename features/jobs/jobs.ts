@@ -33,6 +33,7 @@ import { JobWorker, type RetryRules } from "./job_worker.ts";
 import { MessageEnds } from "./message_ends.ts";
 import { PartBuilder } from "./new_parts.ts";
 import { checkJobOptions } from "./option_checks.ts";
+import { PlainHandlerCheck } from "./plain_handlers.ts";
 import { JobPublisher } from "./publishing.ts";
 import { isUsableId, MAX_ID_LENGTH, type Retention, statusOf } from "./record_format.ts";
 import { Records } from "./record_store.ts";
@@ -104,8 +105,8 @@ export class Jobs {
    * Adds jobs to a client. A job is a message whose state, progress and result you can read by its
    * id. They are stored in the client's `companion`, which publishers and workers must share.
    *
-   * Create an instance in both. Register handlers with `jobs.handle`, because `bq.handle` leaves a
-   * job `waiting`.
+   * Create an instance in both. Register handlers with `jobs.handle`, because a handler from
+   * `bq.handle` refuses a job.
    *
    * @param bq A client with the option `companion`.
    * @param options How long records are kept.
@@ -133,6 +134,8 @@ export class Jobs {
         ? this.#services.messageEnds.recordEnd(...args)
         : this.#loadServices().then(({ messageEnds }) => messageEnds.recordEnd(...args), () => {})
     );
+    const plainHandlers = new PlainHandlerCheck(async () => (await this.#loadServices()).records);
+    this.#client.beforePlainHandler((ctx) => plainHandlers.check(ctx));
   }
 
   // The order of the overloads below matters. Users' subclasses and test doubles declare only a
@@ -296,16 +299,16 @@ export class Jobs {
 
   /**
    * Reads the state, progress and result of a job. Returns undefined if the job has no record. The
-   * record of a finished job expires after `keepMs`, an hour by default.
+   * record of a done job expires after `keepMs`, an hour by default.
    */
   status<Result = unknown>(id: string & NoJob): Promise<JobStatus<Result> | undefined>;
   /**
    * Reads the state, progress and result of a job, typed by its {@linkcode JobId}. Returns undefined
-   * if the job has no record. The record of a finished job expires after `keepMs`, an hour by default.
+   * if the job has no record. The record of a done job expires after `keepMs`, an hour by default.
    */
   status<Id>(id: Id & string & Typed): Promise<StatusOf<Id> | undefined>;
   /**
-   * Reads the state, progress and result of a job. The record of a finished job expires after
+   * Reads the state, progress and result of a job. The record of a done job expires after
    * `keepMs`, an hour by default.
    *
    * @param id The id of the job.

@@ -11,7 +11,7 @@ import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { isUncertain } from "../companion/store/store_calls.ts";
 import { inheritedCancelTime } from "./cancelling.ts";
-import { type JobRecord, statusOf, UNFINISHED_RETENTION_MS } from "./record_format.ts";
+import { holdsId, type JobRecord, statusOf, UNFINISHED_RETENTION_MS } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import { addMessageVersion } from "./starts.ts";
 import type { JobPublishOptions } from "./types.ts";
@@ -106,9 +106,10 @@ export function inheritedFields(
 export function shouldStart(
   prepared: PreparedMessage,
   record: JobRecord | undefined,
+  nowMs: number,
   restart: Restart = true,
 ): boolean {
-  if (record === undefined) return true;
+  if (!holdsId(record, nowMs)) return true;
   const { state, isDropped, urn } = record;
   if (restart && (state === "failed" || (state === "cancelled" && isDropped))) return true;
   if (restart && state === "cancelled") {

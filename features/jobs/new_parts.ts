@@ -27,8 +27,8 @@ const PREPARE_BATCH_SIZE = 100;
 
 /** What parts take from their parent. */
 export interface PartOrigin extends Pick<PublishOptions, "signal" | "timeoutMs" | "traceId"> {
-  /** The parent's queue, if it was chosen. Parts do not inherit it. */
-  readonly queue: string | undefined;
+  readonly urn: string;
+  readonly queue: string;
 }
 
 /** A prepared message, and the OpenTelemetry context of its publish. */
@@ -37,7 +37,6 @@ type CapturedMessage = PreparedMessage & { readonly trace: ReturnType<typeof act
 export class PartBuilder {
   readonly #client: ClientInternals;
   readonly #records: Records;
-  #hasWarnedOfDefaultQueue = false;
 
   constructor(client: ClientInternals, records: Records) {
     this.#client = client;
@@ -71,13 +70,21 @@ export class PartBuilder {
   async prepareParts(
     parts: readonly JobPart[],
     ids: readonly string[],
-    { queue: parentQueue, ...inherited }: PartOrigin,
+    origin: PartOrigin,
     onPrepared?: (part: PreparedMessage) => void,
   ): Promise<PreparedMessage[]> {
+    const { urn: _urn, queue: _queue, ...inherited } = origin;
     const prepareOne = (index: number): Promise<PreparedMessage> => {
       const { message, data, ...own } = parts[index]!;
       const traceId = own.traceId ?? inherited.traceId;
-      const options = { ...inherited, ...own, traceId, messageId: ids[index] } as PublishOptions;
+      const queue = own.queue ?? queueOf(message) ?? this.#inheritedQueue(message, origin);
+      const options = {
+        ...inherited,
+        ...own,
+        queue,
+        traceId,
+        messageId: ids[index],
+      } as PublishOptions;
       return this.prepare(message as Message, data, options).catch(
         rethrowWithIndex(index, "after"),
       );
@@ -92,7 +99,6 @@ export class PartBuilder {
         prepared.push(result.value);
       }
     }
-    this.#warnOfDefaultQueue(parts, prepared, parentQueue);
     return prepared;
   }
 
@@ -108,25 +114,15 @@ export class PartBuilder {
     return { record: { ...record, expiresAtMs }, timers: [timer] };
   }
 
-  /** Warns once if a parent names a queue and a part does not. The default may have no worker. */
-  #warnOfDefaultQueue(
-    parts: readonly JobPart[],
-    preparedParts: readonly PreparedMessage[],
-    parentQueue: string | undefined,
-  ): void {
-    const { queue: defaultQueue } = this.#client;
-    if (
-      this.#hasWarnedOfDefaultQueue || parentQueue === undefined || parentQueue === defaultQueue
-    ) return;
-    this.#hasWarnedOfDefaultQueue = parts.some((part, index) =>
-      (part.queue ?? queueOf(part.message)) === undefined &&
-      preparedParts[index]!.queue === defaultQueue
-    );
-    if (!this.#hasWarnedOfDefaultQueue) return;
-    const message =
-      `a job is being published to '${parentQueue}', but its parts go to the default queue ` +
-      `'${defaultQueue}', because parts do not inherit the job's queue. To choose their queue, ` +
-      "set 'queue' on each part";
-    this.#client.emit({ level: "warn", type: "warning", code: "partsOnDefaultQueue", message });
+  /**
+   * Returns the queue of a part that names none. If this client handles the parent on its queue, but
+   * not the part, then another service runs the part, and the worker here would dead-letter it.
+   */
+  #inheritedQueue(message: JobPart["message"], parent: PartOrigin): string {
+    const client = this.#client;
+    const urn = typeof message === "string" ? message : message?.urn;
+    const belongsToOtherService = client.handles(parent.urn, parent.queue) &&
+      !client.handles(urn, parent.queue);
+    return belongsToOtherService ? client.queue : parent.queue;
   }
 }

@@ -41,7 +41,7 @@ import {
   withMessageVersion,
 } from "./new_job.ts";
 import { PendingSend } from "./pending_send.ts";
-import type { JobRecord } from "./record_format.ts";
+import { holdsId, type JobRecord } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import type { JobPublishOptions } from "./types.ts";
 
@@ -88,7 +88,7 @@ export class JobPublisher {
       }
       // The first try assumes an unused id, which saves a read. A conflict reads and tries again.
       for (let existingJob: VersionedRecord = {};; existingJob = await records.read(id)) {
-        if (!shouldStart(prepared, existingJob.record, restart)) {
+        if (!shouldStart(prepared, existingJob.record, records.now(), restart)) {
           if (!this.#mayStillBeUndone(prepared, existingJob.record!, timeoutMs)) return "unsent";
           await this.#awaitConnection(id, timeoutMs, options.signal);
           continue;
@@ -179,7 +179,8 @@ export class JobPublisher {
     existingJob: VersionedRecord,
     restart: Restart,
   ): Route {
-    const isIdUsed = existingJob.version !== undefined;
+    const { record, version } = existingJob;
+    const isIdUsed = record ? holdsId(record, this.#records.now()) : version !== undefined;
     if (delayMs || isIdUsed) return "timer";
     // Workers send timers concurrently, so a timer would not keep the order of a key. But
     // `restart: "finished"` promises no order, and cannot use an ordinary publish, which would send

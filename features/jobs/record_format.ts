@@ -12,7 +12,6 @@
  * @module
  */
 
-import { NonRetriableError } from "../../core/errors.ts";
 import { assertStorable } from "../../core/json.ts";
 import { truncateText } from "../../core/shorten.ts";
 import { messageOf, orUndefined, typeNameOf } from "../../core/thrown.ts";
@@ -28,8 +27,11 @@ export const UNFINISHED_RETENTION_MS: number = 7 * 86_400_000;
 /** How long after its expiry a cancelled record still stops a message that was never dropped. */
 const EXPIRED_CANCEL_RETENTION_MS = 365 * 86_400_000;
 
-/** The default of the option `keepMs`: how long a finished job's record is kept. */
+/** The default of the option `keepMs`: how long a done job's record is kept. */
 export const DEFAULT_KEEP_MS = 3_600_000;
+
+/** How long a failed job's record is kept if neither `keepFailedMs` nor `keepMs` is set. */
+const DEFAULT_KEEP_FAILED_MS = 7 * 86_400_000;
 
 export type Retention = Pick<JobsOptions, "keepMs" | "keepFailedMs">;
 
@@ -76,6 +78,10 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly urn?: string | undefined;
   /** Why the handler's result was not stored. The status shows it as the `error` of a done job. */
   readonly resultError?: string | undefined;
+  /** For a done part: true if a plugin or `withTransaction` skipped its handler. */
+  readonly wasSkipped?: true | undefined;
+  /** For a failed job: from this time on, its id counts as unused. See `holdsId`. */
+  readonly freesIdAtMs?: number | undefined;
   /** The last progress of an earlier attempt. It is kept until new progress is reported. */
   readonly lastProgress?: unknown;
   /**
@@ -129,13 +135,39 @@ export function isFinal(state: JobState | undefined): boolean {
   return state === "done" || state === "failed" || state === "cancelled";
 }
 
+/**
+ * Returns false if a job's id is unused, or counts as unused because the job failed long enough ago.
+ * That failure is kept only for `status`, lists and retries. It must not stop a publish or a cancel,
+ * or be taken for the outcome of a message that has no record yet.
+ */
+export function holdsId(record: JobRecord | undefined, nowMs: number): record is JobRecord {
+  if (record?.state !== "failed") return record !== undefined;
+  return nowMs < (record.freesIdAtMs ?? Infinity);
+}
+
+type ChangedRecord = Partial<JobRecord> & Pick<JobRecord, "updatedAtMs">;
+
+/** Returns the fields that say how long a record which has just changed is kept. */
+export function lifetimeOf(
+  record: ChangedRecord,
+  retention: Retention = {},
+): Pick<JobRecord, "expiresAtMs" | "freesIdAtMs"> {
+  const { state, group, parentId, updatedAtMs } = record;
+  const isFailureKeptByDefault = state === "failed" && group === undefined &&
+    parentId === undefined && (retention.keepFailedMs ?? retention.keepMs) === undefined;
+  return {
+    expiresAtMs: expiryOf(record, retention),
+    freesIdAtMs: isFailureKeptByDefault ? updatedAtMs + DEFAULT_KEEP_MS : undefined,
+  };
+}
+
 /** Returns the expiry time for a record that has just changed. */
 export function expiryOf(
-  { state, group, parentId, updatedAtMs, expiresAtMs = 0 }:
-    & Partial<JobRecord>
-    & Pick<JobRecord, "updatedAtMs">,
-  { keepMs = DEFAULT_KEEP_MS, keepFailedMs = keepMs }: Retention = {},
+  { state, group, parentId, updatedAtMs, expiresAtMs = 0 }: ChangedRecord,
+  retention: Retention = {},
 ): number {
+  const { keepMs = DEFAULT_KEEP_MS, keepFailedMs = retention.keepMs ?? DEFAULT_KEEP_FAILED_MS } =
+    retention;
   // The options do not apply to a part, which must outlive its parent's run, or to a failed parent,
   // which needs its parts if it is redriven.
   const usesKeepOptions = parentId === undefined &&
@@ -228,8 +260,8 @@ export function toStoredMessage(thrown: unknown): string {
  *
  * @param ctx Knows the values that were decrypted for the handler. A record is not encrypted, so it
  *   must not contain them.
- * @throws {TypeError} if JSON would lose a part of the value, or if it contains a decrypted value.
- * @throws {NonRetriableError} if it is too large, because another attempt would fail the same way.
+ * @throws {TypeError} if the value is too large, JSON would lose a part of it, or it contains a
+ *   decrypted value.
  */
 export function toStorable(
   value: unknown,
@@ -251,9 +283,8 @@ export function toStorable(
   // A UTF-16 code unit takes at most three bytes in UTF-8, so short text needs no measuring.
   const measuredBytes = 3 * json.length > maxBytes ? new TextEncoder().encode(json).length : 0;
   if (measuredBytes > maxBytes) {
-    throw new NonRetriableError(
-      `Cannot store the ${field} of a job: it has ${measuredBytes} bytes, limit ${maxBytes}; store it elsewhere, and give a reference`,
-    );
+    const cure = "store it elsewhere, and give a reference";
+    throw refusal(`it has ${measuredBytes} bytes, limit ${maxBytes}; ${cure}`);
   }
   const copy = parseStored(json);
   if (!ctx["~holdsDecryptedText"](copy)) return copy;

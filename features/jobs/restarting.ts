@@ -6,10 +6,28 @@
  */
 
 import type { MessageContext } from "../../runtime/api/context.ts";
+import { versionOf } from "../companion/timers/versions.ts";
 import { inheritedCancelTime } from "./cancelling.ts";
 import { eraseReplacedParts } from "./erasing.ts";
-import { expiryOf, type JobRecord } from "./record_format.ts";
+import { expiryOf, holdsId, type JobRecord } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
+import { seedIn } from "./split_messages.ts";
+import { belongsToOtherStart } from "./starts.ts";
+
+/**
+ * Returns true if a failure no longer holds its id, but its version would still keep this message
+ * from changing the record. Any other message revives a failed record.
+ */
+export function isNewJobAfterOldFailure(
+  record: JobRecord | undefined,
+  ctx: MessageContext,
+  nowMs: number,
+): boolean {
+  if (record?.messageVersion === undefined || holdsId(record, nowMs)) return false;
+  const messageVersion = versionOf(ctx.delivery.body);
+  return seedIn(ctx["~extendedMeta"]) === undefined &&
+    belongsToOtherStart(record, { messageVersion });
+}
 
 /** Replaces the job's record with a `waiting` one if `mayReplace` allows. Returns the record. */
 export async function restartIf(

@@ -21,12 +21,13 @@ import { belongsToOtherStart } from "./starts.ts";
  * - `owner`: it has the seed, or it is the message of a job that is not split.
  * - `duplicate`: it is the original, which the split has replaced. It is acknowledged.
  * - `successor`: it is a new job with the same id. It starts once the split job has ended.
- * - `stranger`: it belongs to another consumer or an earlier job. It never changes the record.
+ * - `stranger`: it belongs to another consumer, URN or earlier job. It never changes the record.
  */
 export type Role = "owner" | "duplicate" | "successor" | "stranger";
 
 /** The members may be getters that decode the body. They are read only for a split job. */
 export interface MessageOfJob {
+  readonly urn?: string | undefined;
   readonly seed: string | undefined;
   /** The consumer group or subscription that received the message, or else the queue. */
   readonly consumer: string;
@@ -36,8 +37,9 @@ export interface MessageOfJob {
 
 export function roleOf(message: MessageOfJob, record: JobRecord | undefined): Role {
   if (isOwnedBy(record, message)) return "owner";
-  if (message.seed !== undefined) return "stranger";
-  const { consumer, createdAtMs } = record!.group!.splitFrom!;
+  const splitFrom = record!.group?.splitFrom;
+  if (message.seed !== undefined || splitFrom === undefined) return "stranger";
+  const { consumer, createdAtMs } = splitFrom;
   if (message.consumer !== consumer || belongsToOtherStart(record, message)) return "stranger";
   // Only its parent publishes a part, so a part's id is never used again.
   if (record!.parentId !== undefined) return "duplicate";
@@ -49,19 +51,30 @@ export function roleOf(message: MessageOfJob, record: JobRecord | undefined): Ro
 /**
  * Returns false if the job is split, and the message is not the copy that the split stored. Nor
  * does a parent's message own a record without parts, which is that of a later job with its id.
+ * An unfinished job belongs to one URN. Queues are not compared, because messages get moved.
  */
 export function isOwnedBy(
   record: JobRecord | undefined,
-  message: { readonly seed?: string | undefined },
+  message: { readonly urn?: string | undefined; readonly seed?: string | undefined },
 ): boolean {
-  if (record?.group === undefined) return record === undefined || message.seed === undefined;
-  return record.group.splitFrom === undefined || record.group.seed === message.seed;
+  if (record === undefined) return true;
+  if (record.group?.splitFrom !== undefined) return record.group.seed === message.seed;
+  if (!isFinal(record.state) && hasOtherUrn(record, message)) return false;
+  return record.group !== undefined || message.seed === undefined;
+}
+
+/** Returns true if both URNs are known, and differ. */
+export function hasOtherUrn(
+  record: JobRecord | undefined,
+  { urn }: Pick<MessageOfJob, "urn">,
+): boolean {
+  return Boolean(urn && record?.urn && record.urn !== urn);
 }
 
 /** Returns true if the record is that of another message with the same id. */
 export function isForeignTo(
   record: JobRecord | undefined,
-  message: Pick<MessageOfJob, "seed" | "messageVersion">,
+  message: Pick<MessageOfJob, "urn" | "seed" | "messageVersion">,
 ): boolean {
   return belongsToOtherStart(record, message) || !isOwnedBy(record, message);
 }

@@ -39,6 +39,8 @@ import { throwStoreOutage } from "./store_waits.ts";
 import type { JobPart } from "./types.ts";
 
 const MAX_PARTS_MIB = 16;
+/** A client prepares and stores larger splits one at a time, because each takes much memory. */
+const MAX_PARTS_WITHOUT_TURN = 1_000;
 /** A store may refuse a large write for good, so this many failures use one of the job's attempts. */
 const MAX_FAILED_WRITES = 3;
 
@@ -51,6 +53,8 @@ interface Split {
 export class Splitter {
   readonly #records: Records;
   readonly #parts: PartBuilder;
+  /** Resolves when every large split that has begun so far has ended. */
+  #lastLargeSplit: Promise<unknown> = Promise.resolve();
 
   constructor(records: Records, parts: PartBuilder) {
     this.#records = records;
@@ -73,8 +77,32 @@ export class Splitter {
     if (refusal !== undefined) throw refusalError(ctx, refusal);
     const parts = await listValidParts(ctx, listParts);
     if (parts.length === 0) return;
-    const split = await this.#prepare(ctx, run!, parts);
-    await ctx.untimed(run!.writeInTurn(() => this.#store(ctx, run!, split)));
+    if (parts.length <= MAX_PARTS_WITHOUT_TURN) {
+      return await this.#prepareAndStore(ctx, run!, parts);
+    }
+
+    // The turn is awaited here, and not in a shared queue, to keep the job's own async context.
+    const earlierSplits = this.#lastLargeSplit;
+    const turn = Promise.withResolvers<void>();
+    this.#lastLargeSplit = earlierSplits.then(() => turn.promise);
+    const workerRun = ctx["~run"];
+    try {
+      await ctx.untimed(workerRun.race(earlierSplits));
+      if (workerRun.reason) throw workerRun.reason;
+      // A plugin that never returns must not keep the turn beyond the job's timeout.
+      await workerRun.race(this.#prepareAndStore(ctx, run!, parts));
+    } finally {
+      turn.resolve();
+    }
+  }
+
+  async #prepareAndStore(
+    ctx: MessageContext,
+    run: JobRun,
+    parts: readonly JobPart[],
+  ): Promise<void> {
+    const split = await this.#prepare(ctx, run, parts);
+    await ctx.untimed(run.writeInTurn(() => this.#store(ctx, run, split)));
   }
 
   /** Says why a message can never be split, if so. */
@@ -116,7 +144,7 @@ export class Splitter {
       const cure = "Give them references instead of the data";
       throw refusalError(ctx, `together they exceed ${MAX_PARTS_MIB} MiB. ${cure}`);
     };
-    const origin = { queue: ctx.queue, traceId: ctx.traceId };
+    const origin = { urn: ctx.urn, queue: ctx.queue, traceId: ctx.traceId };
     const prepared = await this.#parts.prepareParts(
       parts,
       partIdsOf(emptyGroup),

@@ -69,6 +69,9 @@ export interface JobContext<Progress = unknown> extends HandlerContext {
    * Reads the status of each part, in the order of `after`. All are `done`, unless the handler has
    * `allowFailedParts`, the publisher's `deadlineMs` has passed, or an operator has sent the job
    * early. A job without parts gets an empty list.
+   *
+   * Reading a done part's `result` throws `NonRetriableError` if the result could not be stored, or
+   * if the part was skipped as a duplicate.
    */
   parts<Result = unknown>(): Promise<JobStatus<Result>[]>;
 }
@@ -108,25 +111,28 @@ export interface JobHandleOptions<Data = JsonObject, Progress = unknown> extends
 /** Options of {@linkcode Jobs}. */
 export interface JobsOptions {
   /**
-   * How long a job's record is kept after the job is done or has failed, in milliseconds. After
-   * that, its status and result are gone. Set it in the worker.
+   * How long a job's record is kept after the job is done, in milliseconds. After that, its status
+   * and result are gone. Set it in the worker.
    *
    * @default {3600000}
    */
   readonly keepMs?: number;
   /**
    * How long a failed job's record is kept, in milliseconds, so that you can find and retry the job
-   * later. Set it in the worker.
+   * later. Set it in the worker. If neither option is set, the id is free again after an hour.
    *
    * It does not apply to a job with `after` or to its parts. Those stay for seven days after the
    * job's deadline, which makes 14 days by default.
    *
-   * @default {keepMs}
+   * @default {keepMs if that is set, or else seven days}
    */
   readonly keepFailedMs?: number;
 }
 
-/** A job that another job, its parent, waits for. Its id is derived from the parent. */
+/**
+ * A job that another job, its parent, waits for. Its id is derived from the parent. It goes to
+ * its parent's queue, unless it or its definition names one.
+ */
 export interface JobPart extends Omit<MessageOptions, "messageId" | "cancelable"> {
   /** The part's URN, or a definition whose schema `data` must satisfy. */
   readonly message:

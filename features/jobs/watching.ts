@@ -13,7 +13,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { firstOf } from "../../internal/util/timeouts.ts";
 import { closedError } from "../../transports/kit/rules.ts";
-import { isFinal, type JobRecord, statusOf } from "./record_format.ts";
+import { holdsId, isFinal, type JobRecord, statusOf } from "./record_format.ts";
 import { stringifyStored } from "./record_json.ts";
 import type { Records } from "./record_store.ts";
 import { belongsToOtherStart } from "./starts.ts";
@@ -46,11 +46,12 @@ export async function* watchJob(
       nextLocalWrite = Promise.withResolvers();
       // `readResult` is undefined if the read failed or the signal aborted.
       const readResult = await firstOf(records.read(id).catch(toUndefined), signal, toUndefined);
-      const record = readResult?.record;
+      // An old failure is not the outcome of the job that this watcher is waiting for.
+      const isAwaitingRecord = ifUnknown === "wait" && lastStatusJson === undefined;
+      const isOldFailure = isAwaitingRecord && !holdsId(readResult?.record, records.now());
+      const record = isOldFailure ? undefined : readResult?.record;
       // `ifUnknown: "wait"` waits for a record to appear, but not for one that has disappeared.
-      if (readResult && !record && (ifUnknown !== "wait" || lastStatusJson !== undefined)) {
-        throw unknownJobError(id);
-      }
+      if (readResult && !record && !isAwaitingRecord) throw unknownJobError(id);
       if (record !== undefined) {
         // A job can finish and be restarted between two reads. Report how the watched job ended.
         const hasRestarted = lastRecord !== undefined && belongsToOtherStart(record, lastRecord);

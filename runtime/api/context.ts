@@ -207,6 +207,7 @@ export interface ContextParts {
     beforeMark: BeforeMark | undefined;
     checkKeys: KeyCheck | undefined;
     hasMark: boolean;
+    wasSkippedByMark: boolean;
     isListingParts: boolean;
     hasSharedKey: boolean;
     unfinishedTransactions: number;

@@ -362,7 +362,6 @@ export type WarningCode =
   | "hookFailed"
   | "progressIgnored"
   | "resultIgnored"
-  | "partsOnDefaultQueue"
   | "spareTimersLeft"
   | "storeFull"
   | "keyMissing"

@@ -9,7 +9,7 @@ import type { Clock } from "../../core/clock.ts";
 import type { PublishResult } from "../../core/errors.ts";
 import type { BodyLimits } from "../../core/limits.ts";
 import type { Outgoing, Transport } from "../../transports/kit/transport.ts";
-import type { Handler } from "./context.ts";
+import type { Handler, MessageContext } from "./context.ts";
 import type { Middleware, Plugin } from "./plugin.ts";
 import type { HandleOptions } from "./router.ts";
 import type { BabelQueueEvent } from "./events.ts";
@@ -87,6 +87,19 @@ export interface ClientInternals {
       isDeleted?: boolean,
     ) => Promise<unknown> | undefined,
   ): void;
+  /**
+   * Sets the check that precedes each handler which `handleInside` has not added. If it rejects, the
+   * attempt fails. It returns undefined if there is nothing to wait for.
+   *
+   * @internal
+   */
+  beforePlainHandler(check: PlainHandlerCheck): void;
+  /**
+   * Returns true if this client has a handler for a URN on a queue.
+   *
+   * @internal
+   */
+  handles(urn: string, queue: string): boolean;
   /** Returns the plugins that `use` has added, in order. */
   plugins(): readonly Plugin[];
   /** Returns the queues named by the message definitions that have handlers. */
@@ -177,3 +190,10 @@ export interface ClientInternals {
 
 /** The listener that is called before the worker dead-letters or drops a message. */
 export type FinalFailureListener = Parameters<ClientInternals["beforeEnd"]>[0];
+
+/**
+ * The check that `ClientInternals.beforePlainHandler` sets.
+ *
+ * @internal
+ */
+export type PlainHandlerCheck = (ctx: MessageContext) => Promise<void> | undefined;

@@ -25,7 +25,7 @@ import { type ContextParts, type Handler, MessageContext, type Slot } from "../a
 import { type Dispatch, envelopeFor } from "./examine.ts";
 import { validateFittingIntegers } from "./fit_integers.ts";
 import { metaForHandler, readForHandler } from "./long_integers.ts";
-import type { ClientInternals, FinalFailureListener } from "../api/internals.ts";
+import type { ClientInternals, FinalFailureListener, PlainHandlerCheck } from "../api/internals.ts";
 import { checkRegistryDelivery } from "../api/marks.ts";
 import { type MessageDefinition, validate } from "../api/message.ts";
 import { watchMiddlewareForMissingNext } from "../api/missing_next.ts";
@@ -73,6 +73,8 @@ export interface HandlerRunner {
   replayChecks: readonly ((ctx: MessageContext) => boolean | Promise<boolean>)[];
   /** Called before a message is dead-lettered or dropped, to store its failure first. */
   beforeEnd?: FinalFailureListener;
+  /** Fails the attempt of a job whose handler does not track jobs. */
+  beforePlainHandler?: PlainHandlerCheck;
   readonly publish: ContextParts["publish"];
   readonly emit: ContextParts["emit"];
   /** The client's `maxAttempts`, which a handler may override. */
@@ -276,6 +278,8 @@ export function runHandler(
     },
   );
   const validateAndHandle = async (innerCtx: MessageContext): Promise<void> => {
+    const pendingJobCheck = routeMiddleware ? undefined : runner.beforePlainHandler?.(innerCtx);
+    if (pendingJobCheck) await pendingJobCheck;
     for (const check of checks) await check(innerCtx.urn, innerCtx.data);
     const pendingMarkCheck = checks.length > 0 &&
       checkRegistryDelivery(innerCtx.urn, innerCtx.data, runner.plugins, transportName);

@@ -130,7 +130,7 @@ export function endedFlagsOf({ bits }: Group): (index: number) => boolean {
   return (index) => hasBit(endedBits, index);
 }
 
-type PartChange = readonly [id: string, state: JobState];
+type PartChange = readonly [id: string, state: JobState, receivedFrom?: string | undefined];
 
 /** The changes of one parent's parts that share a write. `stored` settles when that write does. */
 interface ChangeBatch {
@@ -161,15 +161,20 @@ export class Groups {
    * Records in the parent that a part has ended, or runs again. All workers compete for the
    * parent's record, so each worker makes one write at a time, with all the changes that have
    * accumulated. The benchmark `a group of 10,000 parts` measures this.
+   *
+   * @param receivedFrom The queue from which a worker received the part, if a worker has ended it.
    */
   recordPartChange(
     id: string,
     { parentId, state }: Pick<JobRecord, "parentId" | "state">,
+    receivedFrom?: string,
   ): Promise<void> {
     if (parentId === undefined) return Promise.resolve();
     // On Cloudflare Workers (workerd), a write dies with the request that began it, so other
     // requests must not depend on it.
-    if (isWorkerd()) return this.#storeChanges(parentId, [[id, state]]).then(() => {});
+    if (isWorkerd()) {
+      return this.#storeChanges(parentId, [[id, state, receivedFrom]]).then(() => {});
+    }
     // A store may choose a tenant's database by the async context, and a batch is written in the
     // context of its first part. So batch by seed: two tenants can use the same parent id, but
     // never the same seed.
@@ -188,7 +193,7 @@ export class Groups {
         if (queue.nextBatch === undefined) this.#writeQueuesBySeed.delete(seed);
       });
     }
-    queue.nextBatch.changes.push([id, state]);
+    queue.nextBatch.changes.push([id, state, receivedFrom]);
     return queue.nextBatch.stored;
   }
 
@@ -248,7 +253,11 @@ export class Groups {
       updatedAtMs: isFinal(state) ? parent.updatedAtMs : nowMs,
     };
     const isReadyToRun = group.ended === group.total && state === "waiting";
-    return { record, timers: isReadyToRun ? await this.#buildEarlierTimer(parent) : [] };
+    if (!isReadyToRun) return { record };
+    // A part on the parent's own queue has waited behind that queue's backlog, so the parent need
+    // not wait again. Other parents join the tail, or slow ones would run newest first.
+    const takesPlaceOfPart = changes.some(([, , receivedFrom]) => receivedFrom === parent.queue);
+    return { record, timers: await this.#buildEarlierTimer(parent, takesPlaceOfPart) };
   }
 
   /**
@@ -289,14 +298,24 @@ export class Groups {
    * Returns the parent's timer, due as soon as the parent's own delay allows. The list is empty if
    * the timer is gone, or is due by then anyway.
    */
-  async #buildEarlierTimer({ timerId, group }: JobRecord): Promise<StoredTimer[]> {
+  async #buildEarlierTimer(
+    { timerId, group }: JobRecord,
+    takesPlaceOfPart: boolean,
+  ): Promise<StoredTimer[]> {
     const entry = await this.#records.readTimer(timerId!);
     const timer = entry && decodeTimer(entry.data);
-    const dueAtMs = Math.max(this.#records.now(), group!.notBeforeMs);
+    const nowMs = this.#records.now();
+    const dueAtMs = Math.max(nowMs, group!.notBeforeMs);
     if (timer === undefined || timer.dueAtMs <= dueAtMs) return [];
     // Monitoring counts a message's age from the due time in its `meta`. Update that time, so that
     // the wait for the parts does not look like a backlog.
-    const message = { ...timer.message, body: withMeta(timer.message.body, DUE_MEMBER, dueAtMs) };
+    const body = withMeta(timer.message.body, DUE_MEMBER, dueAtMs);
+    const toHead = takesPlaceOfPart && dueAtMs === nowMs;
+    const message = {
+      ...timer.message,
+      body,
+      timer: { ...timer.message.timer, ...(toHead && { toHead }) },
+    };
     const version = this.#records.link.writer.nextId();
     return [{ ...entry!, version, dueAtMs, data: encodeTimer({ ...timer, dueAtMs, message }) }];
   }

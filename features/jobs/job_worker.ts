@@ -290,7 +290,7 @@ export class JobWorker {
     if (mayChangeState || run.isResultMissing) await run.write(change);
     const record = run.storedJob.record!;
     if (isForeignTo(record, run)) return;
-    if (record.parentId !== undefined) await this.#groups.recordPartChange(id, record);
+    if (record.parentId !== undefined) await this.#groups.recordPartChange(id, record, ctx.queue);
     if (run.isCancelled) {
       // The cancel may have come too late, so record how far the job got.
       const outcome = run.hasStarted ? { attempt: ctx.attempt, ...run.handlerOutput } : undefined;

@@ -240,6 +240,13 @@ export interface Outgoing {
      * @internal
      */
     readonly properties?: string;
+    /**
+     * Asks for the head of the queue, because the message continues work that has already waited
+     * there. A transport may ignore this.
+     *
+     * @internal
+     */
+    readonly toHead?: true;
   };
 }
 

@@ -16,7 +16,7 @@ const READY_PAGE_SIZE = 1_000;
 /** The states in listing order. The code and the cursors use the index, so 0 means `ready`. */
 const STATES = ["ready", "delayed", "inFlight"] as const;
 /** `<index in STATES>_<rank>_<order>`. The rank of a ready message is written as 0. */
-const CURSOR_PATTERN = /^([012])_([-+.e\d]+)_(\d+)$/;
+const CURSOR_PATTERN = /^([012])_([-+.e\d]+)_(-?[.\d]+)$/;
 
 /** Yields copies of the messages that are in `queue` when iteration starts, if the queue exists. */
 export function* peekMessages(

@@ -12,6 +12,7 @@
  *
  * `order` is a sequence number. A message gets a new one whenever it enters `#ready` or `#delayed`,
  * and keeps it when requeued. Ready and requeued messages are thus delivered in ascending `order`.
+ * A message that is put at the head joins `#requeued`, with a fraction that sorts before `#ready`.
  *
  * @module
  */
@@ -30,6 +31,8 @@ export interface StoredMessage extends HeapItem {
   /** The delivery that holds the lease, or undefined if the message is not leased. */
   leasedTo: Delivery | undefined;
 }
+
+type Content = Pick<StoredMessage, "body" | "headers" | "beside" | "enqueuedAtMs">;
 
 /** A shallow copy of a stored message, which later changes to the queue do not affect. */
 export type MessageView = Readonly<
@@ -62,6 +65,8 @@ export class MemoryQueue {
   #nextOrder: number;
   /** The number of tombstones in `#ready`. The first item of `#ready` is never a tombstone. */
   #tombstoneCount = 0;
+  /** The `order` of the last message that `putAtHead` has overtaken, and how often it has. */
+  #overtaking = { order: -1, count: 0 };
 
   constructor(firstOrder: number = 0) {
     this.#nextOrder = firstOrder;
@@ -80,28 +85,25 @@ export class MemoryQueue {
   }
 
   /** Adds a new message at the tail of the queue, either now or after `delayMs`. */
-  put(
-    content: Pick<StoredMessage, "body" | "headers" | "beside" | "enqueuedAtMs">,
-    nowMs: number,
-    delayMs: number,
-  ): void {
+  put(content: Content, nowMs: number, delayMs: number): void {
     this.#advanceTo(nowMs);
-    const { body, headers, beside, enqueuedAtMs } = content;
-    this.#addAtTail(
-      {
-        body,
-        headers,
-        beside,
-        enqueuedAtMs,
-        leasedTo: undefined,
-        // Placeholders. Each is set when the message enters a collection that uses it.
-        rank: 0,
-        order: 0,
-        heapIndex: -1,
-      },
-      nowMs,
-      delayMs,
-    );
+    this.#addAtTail(toStoredMessage(content), nowMs, delayMs);
+  }
+
+  /** Adds a new message ahead of those that have never been delivered. */
+  putAtHead(content: Content, nowMs: number): void {
+    this.#advanceTo(nowMs);
+    const message = toStoredMessage(content);
+    const overtaken = this.#ready.peek();
+    if (overtaken === undefined) return this.#addAtTail(message, nowMs, 0);
+    if (this.#overtaking.order !== overtaken.order) {
+      this.#overtaking = { order: overtaken.order, count: 0 };
+    }
+    this.#overtaking.count++;
+    message.order = overtaken.order - 1 / (this.#overtaking.count + 1);
+    message.rank = message.order;
+    this.#requeued.push(message);
+    this.#wakeWaiters(-Infinity);
   }
 
   /**
@@ -254,6 +256,20 @@ export class MemoryQueue {
       waiter.wake();
     }
   }
+}
+
+function toStoredMessage({ body, headers, beside, enqueuedAtMs }: Content): StoredMessage {
+  return {
+    body,
+    headers,
+    beside,
+    enqueuedAtMs,
+    leasedTo: undefined,
+    // Placeholders. Each is set when the message enters a collection that uses it.
+    rank: 0,
+    order: 0,
+    heapIndex: -1,
+  };
 }
 
 function copyAndSortByRank(messages: readonly StoredMessage[]): MessageView[] {

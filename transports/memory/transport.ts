@@ -123,19 +123,17 @@ async function publish(
   const nowMs = clock.elapsed();
   const enqueuedAtMs = clock.now();
   for (const message of messages) {
-    const { body, delayMs, from, verbatim } = message;
-    targetQueue.put(
-      {
-        // Copy the body, so that consumers are unaffected if the caller changes its bytes later.
-        body: new Uint8Array(body),
-        headers: copyAndFreezeHeaders(outgoingHeaders(message)),
-        enqueuedAtMs,
-        // `beside` is the attempt count stored outside the body. Only an exact copy inherits it.
-        beside: verbatim ? from?.counting.beside : undefined,
-      },
-      nowMs,
-      delayMs ?? 0,
-    );
+    const { body, delayMs = 0, from, verbatim, timer } = message;
+    const content = {
+      // Copy the body, so that consumers are unaffected if the caller changes its bytes later.
+      body: new Uint8Array(body),
+      headers: copyAndFreezeHeaders(outgoingHeaders(message)),
+      enqueuedAtMs,
+      // `beside` is the attempt count stored outside the body. Only an exact copy inherits it.
+      beside: verbatim ? from?.counting.beside : undefined,
+    };
+    if (timer?.toHead && delayMs === 0) targetQueue.putAtHead(content, nowMs);
+    else targetQueue.put(content, nowMs, delayMs);
   }
   await eventLoop.ifOverdue();
   return messages.map(() => ({ status: "confirmed" }));

@@ -102,6 +102,14 @@ export function createPublisher(
     }
   }
 
+  /** The messages of a group all go to the same place, so the first one decides. */
+  function buildCommand(queue: string, messages: readonly Outgoing[]): PublishCommand {
+    const { publish, publishToHead } = layout.queue(queue);
+    return publishToHead && placeOf(messages[0]!) === "head"
+      ? publishToHead(messages)
+      : publish(messages, clock.now());
+  }
+
   /**
    * Sends a group as one command. After a temporary refusal, its messages stay pending.
    *
@@ -116,7 +124,7 @@ export function createPublisher(
     setSendState(group, SENT);
     try {
       const messages = group.map(({ message }) => message);
-      const command = fallbackCommand ?? layout.queue(queue).publish(messages, clock.now());
+      const command = fallbackCommand ?? buildCommand(queue, messages);
       warnings.checkCommand(queue, command);
       await connection.store(command);
       for (const pending of group) pending.end(CONFIRMED);
@@ -210,10 +218,17 @@ export function createPublisher(
   };
 }
 
+function placeOf(message: Outgoing): "head" | "tail" | "delayed" {
+  if (isDelayed(message)) return "delayed";
+  return message.timer?.toHead ? "head" : "tail";
+}
+
 /** Selects the messages for the next command. Delayed ones go only after all immediate ones. */
 function selectNextGroup(remaining: Batch): Batch {
-  const immediateMessages = remaining.filter(({ message }) => !isDelayed(message));
-  const candidates = immediateMessages.length > 0 ? immediateMessages : remaining;
+  const place = placeOf(
+    (remaining.find(({ message }) => !isDelayed(message)) ?? remaining[0]!).message,
+  );
+  const candidates = remaining.filter(({ message }) => placeOf(message) === place);
   let groupBytes = 0;
   const firstExcludedIndex = candidates.findIndex(({ message }, index) => {
     groupBytes += message.body.length;

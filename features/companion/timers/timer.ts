@@ -41,6 +41,8 @@ interface TimerHeader {
   readonly copy_for?: string | undefined;
   /** A copy's broker-specific properties, in a form that only its transport reads. */
   readonly properties?: string | undefined;
+  /** Asks for the head of the queue, for a parent job that takes the place of its last part. */
+  readonly to_head?: true | undefined;
   readonly message_version?: string | undefined;
   readonly retry_of?: string | undefined;
 }
@@ -89,6 +91,7 @@ export function encodeTimer(
     write_id: timer?.writeId,
     copy_for: timer?.copyFor,
     properties: timer?.properties,
+    to_head: timer?.toHead,
     message_version: messageVersion,
     retry_of: retryOf,
   };
@@ -124,6 +127,7 @@ export function decodeTimer(data: Uint8Array): Timer {
       ...(writeId && { writeId }),
       ...(copyFor && { copyFor }),
       ...(properties && { properties }),
+      ...(header.to_head && { toHead: header.to_head }),
     },
   };
   const { message_version: messageVersion, retry_of: retryOf } = header;

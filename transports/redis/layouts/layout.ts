@@ -89,6 +89,8 @@ export interface QueueLayout {
   publish(messages: readonly Outgoing[], nowMs: number): PublishCommand;
   /** Publishes due timers' messages to a server that is out of memory. None may be delayed. */
   publishDue(messages: readonly Outgoing[]): ScriptCall;
+  /** Publishes messages at the head of the queue. None may be delayed. */
+  publishToHead(messages: readonly Outgoing[]): ScriptCall;
   /**
    * Builds a call that applies `settles`, _migrates_ due and expired messages to the ready list,
    * and reserves up to `max` messages. A `max` of 0 skips the last step, and -1 the last two.
@@ -146,7 +148,9 @@ export interface InFlightValues {
 export interface PublishLayout {
   readonly capabilities: Capabilities;
   readonly policy: SettlementPolicy;
-  queue(name: string): Pick<QueueLayout, "publish"> & Partial<Pick<QueueLayout, "publishDue">>;
+  queue(
+    name: string,
+  ): Pick<QueueLayout, "publish"> & Partial<Pick<QueueLayout, "publishDue" | "publishToHead">>;
 }
 
 /** A complete layout, for both publishing and consuming. */

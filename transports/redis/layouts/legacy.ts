@@ -23,6 +23,7 @@ import {
   LEGACY_REQUEUE_VALUES,
   LEGACY_WORK,
   PUSH_DUE,
+  PUSH_TO_HEAD,
 } from "../lua/scripts.ts";
 import { frame, unframe } from "../message.ts";
 import { redisPolicy } from "../policy.ts";
@@ -144,6 +145,12 @@ function legacyQueue(name: string, options: LegacyOptions, tokenPool: UniqueToke
 
     publishDue: (messages) => ({
       script: PUSH_DUE,
+      keys: [ready],
+      args: toArguments(messages.map(toListElement)),
+    }),
+
+    publishToHead: (messages) => ({
+      script: PUSH_TO_HEAD,
       keys: [ready],
       args: toArguments(messages.map(toListElement)),
     }),

@@ -14,6 +14,7 @@ import type { Command } from "../client.ts";
 import {
   EXTEND,
   PUSH_DUE,
+  PUSH_TO_HEAD,
   ZSET_DEAD_LETTER,
   ZSET_PUSH,
   ZSET_REQUEUE,
@@ -160,6 +161,12 @@ function zsetQueue(
 
     publishDue: (messages) => ({
       script: PUSH_DUE,
+      keys: [ready, notify],
+      args: toArguments(messages.map(({ body }) => body)),
+    }),
+
+    publishToHead: (messages) => ({
+      script: PUSH_TO_HEAD,
       keys: [ready, notify],
       args: toArguments(messages.map(({ body }) => body)),
     }),

@@ -6,6 +6,8 @@
 -- Returns the length of the ready list.
 -- Atomic  If the messages are refused, nothing has changed.
 
+--@include parts/wake.lua
+
 -- Once the ready list is this long, skip the no-op write, so that the server refuses the messages.
 local BACKLOG = 1000
 
@@ -14,12 +16,5 @@ if redis.call('LLEN', KEYS[1]) < BACKLOG then
   redis.pcall('LTRIM', KEYS[1], 0, -1)
 end
 local length = redis.call('RPUSH', KEYS[1], unpack(ARGV))
-if KEYS[2] then
-  local tokens = {}
-  for i = 1, #ARGV do
-    tokens[i] = '1'
-  end
-  -- Failure is ignored, because without a wake-up token the next poll still finds the message.
-  redis.pcall('RPUSH', KEYS[2], unpack(tokens))
-end
+wake(KEYS[2], #ARGV)
 return length

@@ -64,9 +64,17 @@ export const MARK_ALONE: Script = {
 /** Appends the messages of due timers to the ready list of a server that is out of memory. See push_due.lua. */
 export const PUSH_DUE: Script = {
   name: "push_due",
-  sha: "d150e41e2cfec8800fdcdd7297984f94801b18ca",
+  sha: "bc9ac1bd5a65e18d2f9e8fed110b27c0c2d9bf06",
   source:
-    "local BACKLOG = 1000\nif redis.call('LLEN', KEYS[1]) < BACKLOG then\nredis.pcall('LTRIM', KEYS[1], 0, -1)\nend\nlocal length = redis.call('RPUSH', KEYS[1], unpack(ARGV))\nif KEYS[2] then\nlocal tokens = {}\nfor i = 1, #ARGV do\ntokens[i] = '1'\nend\nredis.pcall('RPUSH', KEYS[2], unpack(tokens))\nend\nreturn length",
+    "local function wake(key, count)\nif not key then\nreturn\nend\nlocal tokens = {}\nfor i = 1, count do\ntokens[i] = '1'\nend\nredis.pcall('RPUSH', key, unpack(tokens))\nend\nlocal BACKLOG = 1000\nif redis.call('LLEN', KEYS[1]) < BACKLOG then\nredis.pcall('LTRIM', KEYS[1], 0, -1)\nend\nlocal length = redis.call('RPUSH', KEYS[1], unpack(ARGV))\nwake(KEYS[2], #ARGV)\nreturn length",
+};
+
+/** Puts messages at the head of the ready list, in their order. See push_to_head.lua. */
+export const PUSH_TO_HEAD: Script = {
+  name: "push_to_head",
+  sha: "cfc22c452a5040456a8767182b06358c7a50368a",
+  source:
+    "local function wake(key, count)\nif not key then\nreturn\nend\nlocal tokens = {}\nfor i = 1, count do\ntokens[i] = '1'\nend\nredis.pcall('RPUSH', key, unpack(tokens))\nend\nlocal length = redis.call('RPUSH', KEYS[1], unpack(ARGV))\nfor _ = 1, #ARGV do\nredis.pcall('LMOVE', KEYS[1], KEYS[1], 'RIGHT', 'LEFT')\nend\nwake(KEYS[2], #ARGV)\nreturn length",
 };
 
 /** Removes given messages from the ready list, keeping the others in order. See remove.lua. */

@@ -37,10 +37,10 @@ export function createService(
   return { bq, jobs };
 }
 
-/** Parts do not inherit their parent's queue, so each names it to get the same priority. */
-function split({ customer, pages }: Document, { queue }: JobContext): JobPart[] {
+/** The parts go to their parent's queue, and so get its priority. */
+function split({ customer, pages }: Document): JobPart[] {
   const numbers = Array.from({ length: pages }, (_, index) => index + 1);
-  return numbers.map((page) => ({ message: PAGE, data: { customer, page }, queue }));
+  return numbers.map((page) => ({ message: PAGE, data: { customer, page } }));
 }
 
 /** Runs only if every page is done. */

@@ -51,7 +51,7 @@ export async function jobClientOf(
   });
   return {
     bq,
-    jobs: new Jobs(bq, { keepFailedMs: 7 * 86_400_000 }),
+    jobs: new Jobs(bq),
     close: () => bq.close().then(close),
   };
 }

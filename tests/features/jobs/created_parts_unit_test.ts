@@ -130,19 +130,6 @@ test("middleware sees a split as a DeferError, and cannot complete the job by sw
     assert.deepEqual(runs, { splits: 1, pages: 2, joins: 1 });
   }));
 
-test("parts do not inherit the queue of the job that creates them", () =>
-  withJobs({}, async (fixture) => {
-    const { bq, jobs } = fixture;
-    handleDocuments(jobs, { after: () => [{ message: PAGE, data: { page: 1 } }] });
-    const id = await jobs.publish(DOCUMENT, {}, { queue: "documents" });
-    await work(fixture, ["documents"]);
-    assert.equal((await jobs.status(id))?.parts?.ended, 0);
-    assert.equal((await countMessages(bq)).queued, 1);
-
-    await work(fixture, ["documents", "default"]);
-    assert.deepEqual((await jobs.status(id))?.result, [1]);
-  }));
-
 test("a later message with the same key overtakes a job that waits for its parts", () =>
   withJobs({}, async (fixture) => {
     const { jobs } = fixture;

@@ -78,14 +78,14 @@ const FAILURES: readonly {
     error: /handler/,
   },
   {
-    situation: "its last attempt fails in bq.handle()",
-    prepare: ({ bq }) => bq.handle(JOB, fail, { onFinalFailure() {} }),
-    error: /the disk is full/,
+    situation: "its handler comes from bq.handle()",
+    prepare: ({ bq }) => bq.handle(JOB, () => {}, { onFinalFailure() {} }),
+    error: /jobs\.handle\(\)/,
   },
   {
-    situation: "its last attempt fails in bq.handleBatch()",
-    prepare: ({ bq }) => bq.handleBatch(JOB, fail),
-    error: /the disk is full/,
+    situation: "its handler comes from bq.handleBatch()",
+    prepare: ({ bq }) => bq.handleBatch(JOB, () => {}),
+    error: /jobs\.handle\(\)/,
   },
   {
     situation: "its body cannot be decoded",
@@ -182,15 +182,15 @@ test("a job that onFinalFailure publishes again is not failed by the old message
     assert.equal(await stateOf(fixture, id), "waiting");
   }));
 
-test("a plain message that succeeds or is retried reads no record", () =>
+test("of the plain messages that succeed or are retried, only the first reads a record", () =>
   withJobs({}, async (fixture) => {
     fixture.bq.handle(MAIL, (_, { attempt }) => {
       if (attempt === 1) fail();
     });
-    await fixture.bq.publish(MAIL, {});
+    for (let n = 0; n < 3; n++) await fixture.bq.publish(MAIL, {});
     await fixture.run(60_000);
-    assert.equal(fixture.seen.of("handled").length, 1);
-    assert.ok(!fixture.calls.includes("find"), `the store's calls were ${fixture.calls}`);
+    assert.equal(fixture.seen.of("handled").length, 3);
+    assert.deepEqual(fixture.calls.filter((method) => method === "find"), ["find"]);
   }));
 
 test("a job's failure is stored before its message is settled", () =>

@@ -68,15 +68,18 @@ test("a job whose handler returns after its timeout is retried and then fails", 
     assert.equal((await jobs.status(id))?.state, "failed");
   }));
 
-test("a result that is too large fails its job without a retry", () =>
+test("a job whose result is too large is done, and result() rejects with the size", () =>
   withJobs({}, async ({ jobs, run }) => {
     // The limit is 65,536 bytes of JSON, which this string exceeds by its two quotes.
     jobs.handle(JOB, () => "x".repeat(65_536));
     const id = await jobs.publish(JOB, {});
     await run();
-    const { state, attempt, error } = (await jobs.status(id))!;
-    assert.deepEqual({ state, attempt }, { state: "failed", attempt: 1 });
-    assert.match(error!.message, /^Cannot store the result of a job/);
+    const { state, attempt } = (await jobs.status(id))!;
+    assert.deepEqual({ state, attempt }, { state: "done", attempt: 1 });
+    await assert.rejects(jobs.result(id), {
+      code: "invalid_data",
+      message: /65538 bytes, limit 65536/,
+    });
   }));
 
 test("with gdpr(), personal data is redacted from a job's error", () =>

@@ -229,7 +229,7 @@ test("a duplicate of a done part is refused if after() now returns parts", () =>
     const { bq, jobs } = fixture;
     let pages = 0;
     const { runs } = handleDocuments(jobs, { after: () => pagesOf(pages) });
-    const after = [{ message: DOCUMENT, data: {} }];
+    const after = [{ message: DOCUMENT, data: {}, queue: "default" }];
     await jobs.publish(BOOK, {}, { messageId: ID, queue: "unserved", after });
     const [body] = await bodiesOf(bq, "default");
     await work(fixture);

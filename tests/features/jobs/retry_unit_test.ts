@@ -132,9 +132,9 @@ testWithService("a retried job can be cancelled before it runs", async (service)
 testWithService(
   "a retry takes only the latest dead letter of a failed job, and leaves the others",
   async (service) => {
-    // A failed job's record expires after an hour.
+    // A failed job's record expires after seven days.
     await service.publishAndRun("expired");
-    await service.clock.advance(2 * HOUR);
+    await service.clock.advance((7 * 24 + 1) * HOUR);
     for (const id of ["twice", "done", "waiting", "cancelled", "moved"]) {
       await service.publishAndRun(id);
     }
@@ -432,9 +432,9 @@ testWithService(
 testWithService(
   "'max' does not count skipped dead letters, and counts a parent with its parts as one",
   async (service) => {
-    // A failed job's record expires after an hour.
+    // A failed job's record expires after seven days.
     await service.publishAndRun("expired");
-    await service.clock.advance(2 * HOUR);
+    await service.clock.advance((7 * 24 + 1) * HOUR);
     await service.publishAndRun("first");
     await service.runAlbum();
     service.isDown = true;

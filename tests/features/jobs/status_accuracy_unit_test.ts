@@ -65,10 +65,10 @@ test("a cancel drops the pending message and its duplicates, but a later message
       return n;
     });
 
-    // The cancel precedes message 1. That message and its duplicate are dropped, and 2 runs.
-    await jobs.cancel("export-7");
-    await clock.advance(1_000);
+    // Message 1 has no record when it is cancelled. It and its duplicate are dropped, and 2 runs.
     await bq.publish(JOB, { n: 1 }, { messageId: "export-7" });
+    await clock.advance(1_000);
+    await jobs.cancel("export-7");
     const { body } = (await Array.fromAsync(bq.peek("default")))[0]!;
     await run(1_000);
     await bq.publishRaw("default", body);
@@ -193,17 +193,6 @@ test("a job runs once, even if removing its spare timer fails for 10 s", () =>
     fixture.fault = undefined;
     await clock.advance(120_000);
     assert.equal(runs, 1);
-  }));
-
-test("publish() warns once if a parent names a queue but its parts do not", () =>
-  withJobs({}, async ({ jobs, seen }) => {
-    const warningCodes = () => seen.of("warning").map(({ code }) => code);
-    const partsWithQueue = createParts(1).map((part) => ({ ...part, queue: "default" }));
-    await jobs.publish(JOB, {}, { after: createParts(1) });
-    await jobs.publish(JOB, {}, { queue: "media", after: partsWithQueue });
-    assert.deepEqual(warningCodes(), []);
-    for (const _ of [1, 2]) await jobs.publish(JOB, {}, { queue: "media", after: createParts(2) });
-    assert.deepEqual(warningCodes(), ["partsOnDefaultQueue"]);
   }));
 
 test("lastProgress survives a shutdown, a timeout, failed attempts and a redrive", () =>

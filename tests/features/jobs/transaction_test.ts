@@ -83,4 +83,29 @@ for (const { name, ignore, open } of await clientsOfFile()) {
     },
     { ignore },
   );
+
+  test(
+    `${name}: a parent cannot read the result of a part that withTransaction() skipped`,
+    async () => {
+      const { executor, close } = await open();
+      const table = tableName();
+      const bq = new BabelQueue(memory(), { companion: true, onEvent() {} });
+      try {
+        const store = sqlStore(executor, { table });
+        await store.migrate();
+        const jobs = new Jobs(bq)
+          .handle(PART, withTransaction(store, () => 100, { key: () => "the same row" }))
+          .handle(JOB, async (_, ctx) => (await ctx.parts()).map(({ result }) => result));
+        const part = { message: PART, data: {} };
+        const id = await jobs.publish(JOB, {}, { after: [part, part] });
+        void bq.run();
+        await assert.rejects(jobs.result(id), { code: "job_failed", message: /was skipped/ });
+        await executor.execute(`DROP TABLE ${table}`);
+      } finally {
+        await bq.close();
+        await close();
+      }
+    },
+    { ignore },
+  );
 }

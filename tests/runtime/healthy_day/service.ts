@@ -129,7 +129,7 @@ export class Service {
     bq.use(idempotent(this.#countCalls("idempotency", this.#createIdempotencyRouter()), { clock }));
     bq.use(gdpr({ schemas: SCHEMAS, cipher: CIPHER }));
     bq.handle(WORK, (data, ctx) => this.work(data, ctx));
-    const jobs = new Jobs(bq, { keepFailedMs: 7 * 86_400_000 });
+    const jobs = new Jobs(bq);
     jobs.handle(JOB, async (data, ctx) => {
       if (this.#shouldJobsFail) throw new NonRetriableError("a bad release");
       ctx.progress("begun");

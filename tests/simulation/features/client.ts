@@ -77,7 +77,7 @@ export class Client {
       random: () => chance.next(),
       onEvent: (event) => this.#onEvent(event),
     });
-    this.jobs = world.has("jobs") ? new Jobs(this.bq, { keepFailedMs: 7 * 86_400_000 }) : undefined;
+    this.jobs = world.has("jobs") ? new Jobs(this.bq) : undefined;
   }
 
   /** Creates a client and starts its worker. */

@@ -326,6 +326,8 @@ for (const { name, ...setup } of SETUPS) {
         const publish = (workMs: number, options = {}) =>
           bq.publish(WORK, service.data("work", workMs), options);
         const debounce = { messageId: "index", delayMs: 5 * SECOND, cancelable: true };
+        // Only the first message of a plain handler reads a record, to see whether it is a job.
+        await callsOf(() => publish(5));
         const measured = {
           message: await callsOf(() => publish(5, { messageId: "once" })),
           duplicate: await callsOf(() => publish(5, { messageId: "once" })),

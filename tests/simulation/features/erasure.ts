@@ -1,7 +1,7 @@
 /**
  * Checks rule 11 of the feature simulation: whatever has happened to a job, `erase` leaves none of
- * its data. A _part_ (a job that a parent job waits for) must also be gone or cancelled, because a
- * parent would trust a part that is still marked as done.
+ * its data. A _part_ (a job that a parent job waits for) that loses a result must also be gone or
+ * cancelled, because a parent would trust a part that is still marked as done.
  *
  * The check runs after the main simulation, so it does not change a seed's random choices.
  *
@@ -21,12 +21,15 @@ export async function eraseJobs(world: World): Promise<void> {
   // Turn off the other rules, and wait until every outage and lease is over.
   world.rules.length = 0;
   await clock.sleep(FAULTS_OVER_MS);
+  const statusesBefore = await Promise.all(jobWorks.map(({ id }) => jobs!.status(id!)));
   await Promise.all(jobWorks.filter(({ parent }) => !parent).map(({ id }) => jobs!.erase(id!)));
-  await Promise.all(jobWorks.map(async (work) => {
+  await Promise.all(jobWorks.map(async (work, index) => {
     const status = await jobs!.status(work.id!);
     if (status === undefined) return;
     const hasData = (status.result ?? status.progress ?? status.error) !== undefined;
-    const allowedStates = work.parent ? ["cancelled"] : ["cancelled", "done"];
+    // The `error` of a done job says why its result was not stored.
+    const hadResult = (statusesBefore[index]?.result ?? statusesBefore[index]?.error) !== undefined;
+    const allowedStates = work.parent && hadResult ? ["cancelled"] : ["cancelled", "done"];
     if (hasData || !allowedStates.includes(status.state)) {
       world.reportViolation(ERASURE_RULE, `${work} is ${JSON.stringify(status)}`);
     }

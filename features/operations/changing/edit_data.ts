@@ -8,15 +8,16 @@
  * @module
  */
 
-import { MAX_NESTING } from "../../../core/contract.ts";
+import { BIGINT_MARK, MAX_NESTING } from "../../../core/contract.ts";
 import type { JsonObject, JsonValue } from "../../../core/envelope.ts";
 import { isExactNumber, parseWithLiterals } from "../../../core/exact_numbers.ts";
 import { isObject, ownProperty } from "../../../core/fold.ts";
 import { toJson } from "../../../core/json.ts";
-import { parseExactly } from "../../../core/numbers.ts";
+import { mayHoldLongNumbers, parseExactly } from "../../../core/numbers.ts";
 import { endOfContainer, endOfString, skipSpace } from "../../../core/scan.ts";
 import { encodeUtf8 } from "../../../core/text.ts";
 import {
+  addsAmbiguousInteger,
   findMovedNumbers,
   holdsRaw,
   type MovedNumbers,
@@ -71,7 +72,8 @@ function hasMembers(value: unknown): value is Record<string, unknown> {
 }
 
 /**
- * Returns the body with its `data` member replaced, or added if it was missing.
+ * Returns the body with its `data` member replaced, or added if it was missing. It sets
+ * `meta.bq_bigint` if a handler would otherwise receive a new integer as another value.
  *
  * @param bodyText A valid JSON object.
  * @throws {BabelQueueError} `invalid_data` if the payload cannot be represented as JSON.
@@ -81,14 +83,25 @@ export function withData(bodyText: string, data: JsonObject): Uint8Array {
   const json = toJson(data, "/data")!;
   const entries = splitEntries(bodyText.trim());
   const dataIndex = entries.findLastIndex(({ name }) => name === "data");
-  if (dataIndex < 0) entries.push({ name: "data", head: '"data":', value: json, tail: "" });
+  const entry = entries[dataIndex];
+  const value = withExactValues(parseExactly(json, true), data);
+  if (entry === undefined) entries.push({ name: "data", head: '"data":', value: json, tail: "" });
   else {
-    const entry = entries[dataIndex]!;
-    const value = withExactValues(parseExactly(json, true), data);
     const moved = findMovedNumbers(entry.value, value);
     entries[dataIndex] = { ...entry, value: rewriteValue(entry.value, value, moved) };
   }
-  return encodeUtf8(`{${joinEntries(entries)}}`);
+  const needsMark = addsAmbiguousInteger(entry?.value ?? "{}", value);
+  return encodeUtf8(`{${joinEntries(needsMark ? entries.map(withBigintMark) : entries)}}`);
+}
+
+/** Marks the `meta` of a JavaScript message. Other languages' long integers are always bigints. */
+function withBigintMark(entry: Entry): Entry {
+  const meta = entry.name === "meta" && parseExactly(entry.value);
+  if (!isObject(meta) || !mayHoldLongNumbers(meta)) return entry;
+  return {
+    ...entry,
+    value: rewriteValue(entry.value, { ...meta, [BIGINT_MARK]: true }, new Map()),
+  };
 }
 
 /** Applies a merge patch to a body's existing top-level members. It adds no new ones. */

@@ -15,6 +15,7 @@ import {
   mapMembers,
   parseWithLiterals,
 } from "../../../core/exact_numbers.ts";
+import { parseExactly, printsAlike } from "../../../core/numbers.ts";
 
 /** A double holds every decimal number with this many significant digits. */
 const EXACT_DIGITS = 15;
@@ -67,6 +68,25 @@ export function withMovedNumbers(value: unknown, moved: MovedNumbers): unknown {
   if (typeof value === "number") return moved.get(value) ?? value;
   if (moved.size === 0 || !isContainer(value)) return value;
   return mapMembers(value, (member) => withMovedNumbers(member, moved));
+}
+
+/**
+ * Returns true if `value` has a new bigint or raw integer that prints like a number with another
+ * value. Those in `oldText` do not count, because `change` gets even long numbers as bigints.
+ */
+export function addsAmbiguousInteger(oldText: string, value: unknown): boolean {
+  const ambiguous = exactIntegersIn(value).filter((integer) =>
+    printsAlike(integer) && BigInt(Number(integer)) !== integer
+  );
+  if (ambiguous.length === 0) return false;
+  const oldIntegers = new Set(exactIntegersIn(parseExactly(oldText)));
+  return ambiguous.some((integer) => !oldIntegers.has(integer));
+}
+
+function exactIntegersIn(value: unknown): bigint[] {
+  if (typeof value === "bigint") return [value];
+  if (isExactNumber(value)) return exactIntegersIn(parseExactly(value.rawJSON));
+  return isContainer(value) ? Object.values(value).flatMap(exactIntegersIn) : [];
 }
 
 /** Integers do not count, because `change` gets the long ones as bigints. */

@@ -19,6 +19,7 @@ import * as operations from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
 import { fakeClock } from "@bq/core/testing";
 import fc from "fast-check";
+import { exactNumber } from "../../../core/exact_numbers.ts";
 import { withData } from "../../../features/operations/changing/edit_data.ts";
 import { text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -212,6 +213,32 @@ test("mergePatch() and withData() keep a member named __proto__", () => {
     '{"__proto__":{"a":1}}',
   );
 });
+
+// The nearest number to this id prints with the same digits, but is 76561198000000016.
+const ID = 76561198000000020n;
+const MARK_CASES = [
+  { what: "a new bigint", lang: "node", oldId: "0", id: ID, isMarked: true },
+  { what: "a raw literal", lang: "node", oldId: "0", id: exactNumber(`${ID}`), isMarked: true },
+  { what: "a new number", lang: "node", oldId: "0", id: Number(ID), isMarked: false },
+  {
+    what: "a bigint that a number holds",
+    lang: "node",
+    oldId: "0",
+    id: 10n ** 20n,
+    isMarked: false,
+  },
+  { what: "an integer that was there", lang: "node", oldId: `${ID}`, id: ID, isMarked: false },
+  { what: "a bigint in a PHP message", lang: "php", oldId: "0", id: ID, isMarked: false },
+];
+
+for (const { what, lang, oldId, id, isMarked } of MARK_CASES) {
+  test(`withData() ${isMarked ? "sets" : "does not set"} bq_bigint for ${what}`, () => {
+    const body = `{"data":{"id":${oldId}},"meta":{"lang": "${lang}"}}`;
+    const edited = text(withData(body, { ids: [id] } as unknown as JsonObject));
+    const mark = isMarked ? ',"bq_bigint":true' : "";
+    assert.equal(edited.slice(edited.indexOf('"meta"')), `"meta":{"lang": "${lang}"${mark}}}`);
+  });
+}
 
 test("withData() adds data to an envelope that has none", () => {
   assert.equal(text(withData('{"job":"u"}', { a: 1 })), '{"job":"u","data":{"a":1}}');

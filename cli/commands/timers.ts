@@ -17,6 +17,7 @@ import {
   searchTimers,
 } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
+import { withAllowedQueues } from "../inspector/limited_client.ts";
 import { createRevealer } from "../setup/application.ts";
 import { examples } from "../terminal/arguments.ts";
 import { COLUMNS, printList } from "../terminal/messages.ts";
@@ -102,8 +103,11 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
       drop(session, options, {
         id,
         client: () => session.companionClient("drop timers"),
-        plan: (bq, keep) =>
-          planDropTimers(bq, queue, { ...selectionOf(options, id), signal, keep }),
+        plan: async (bq, keep) => {
+          const limitedClient = withAllowedQueues(bq, (await session.queues()).queues);
+          const dropOptions = { ...selectionOf(options, id), signal, keep };
+          return await planDropTimers(limitedClient, queue, dropOptions);
+        },
       })
     );
 

@@ -1,5 +1,6 @@
 /**
- * Applies the inspector's `queues` option to a dead-letter queue that all queues share.
+ * Applies the inspector's `queues` option to a dead-letter queue that all queues share, and to
+ * the parent jobs that a drop of timers takes along.
  *
  * @module
  */
@@ -11,7 +12,15 @@ import type { BabelQueue } from "@bq/core";
  * The client itself is unchanged, because the application and other inspectors may use it too.
  */
 export function limitClient(bq: BabelQueue, queues: readonly string[] | undefined): BabelQueue {
-  if (queues === undefined || !sharesDeadLetterQueue(bq)) return bq;
+  return sharesDeadLetterQueue(bq) ? withAllowedQueues(bq, queues) : bq;
+}
+
+/** Like `limitClient`, whatever the dead-letter queues are. */
+export function withAllowedQueues(
+  bq: BabelQueue,
+  queues: readonly string[] | undefined,
+): BabelQueue {
+  if (queues === undefined) return bq;
   // `features/operations/filter/access.ts` enforces `allowedQueues`.
   const internals = { ...bq.internals, allowedQueues: queues };
   return new Proxy(bq, {

@@ -30,6 +30,7 @@ import { HTTPException } from "hono/http-exception";
 import { withExactNumbers } from "../text/exact_numbers.ts";
 import { planMaskedEdit } from "./edit_plan.ts";
 import { readForm } from "./form.ts";
+import { withAllowedQueues } from "./limited_client.ts";
 import { selectsOnlyJobs } from "./job_selection.ts";
 import { beforeChange, duringChange } from "./outage.ts";
 import { readOperation, readScope, readSelection } from "./plan_request.ts";
@@ -120,9 +121,11 @@ export function addPlanRoutes(app: Hono, site: Site): void {
         case "sendTimers":
           plan = await planSendTimers(site.bq, queue, { where, max, signal });
           break;
-        case "dropTimers":
-          plan = await planDropTimers(site.bq, queue, { where, max, signal });
+        case "dropTimers": {
+          const limitedClient = withAllowedQueues(site.bq, site.options.queues);
+          plan = await planDropTimers(limitedClient, queue, { where, max, signal });
           break;
+        }
         case "redrive":
           plan = await planRedrive(site.bq, deadLetterQueue, { ...scanOptions, ...targetOptions });
           hasOnlyJobs = await selectsOnlyJobs(site, plan, { queue, where, signal });

@@ -10,6 +10,7 @@
  */
 
 import { encodeUtf8 } from "../../../core/text.ts";
+import { codeOf } from "../../../core/thrown.ts";
 import {
   abortSignal,
   callable,
@@ -26,12 +27,14 @@ import {
   timerPages,
   waitingTick,
 } from "../../companion/timer_changes.ts";
+import { Records } from "../../jobs/record_store.ts";
 import { batchSizeOf, throttle } from "../../redrive/batch.ts";
 import type { Source } from "../../redrive/source.ts";
 import { requireClient } from "../model/client_of.ts";
-import { findAncestorTimers } from "./ancestor_timers.ts";
+import { describeAncestors, UNKNOWN_PARENTS } from "./ancestor_words.ts";
 import { type DroppedJobs, planJobFailures } from "./dropped_jobs.ts";
 import { sendExtraTicks } from "./extra_ticks.ts";
+import { isQueueAllowed } from "../filter/access.ts";
 import { compileFilter } from "../filter/match.ts";
 import { exportLine } from "../model/lines.ts";
 import { LeftBehind } from "../reading/left_behind.ts";
@@ -48,6 +51,7 @@ import {
 import { liveTicks, type Match, waitingParents } from "./timer_exceptions.ts";
 import { Review } from "./review.ts";
 import { untilAborted } from "../reading/timers.ts";
+import { findWaitingAncestors, type WaitingAncestor } from "./waiting_ancestors.ts";
 import type { DropOptions, WriterOptions } from "./writers.ts";
 
 /** Options that select timers. `signal` aborts the planning or the export. */
@@ -66,8 +70,9 @@ const TIMER_CHECKS = { where: LOOK_CHECKS.where, max: checkMaxOption, signal: ab
 /**
  * Plans to remove timers permanently, including retries, parked timers and unreadable timers. It
  * does not need the broker. A job that waits for a removed timer becomes `failed`. A parent job
- * that is dropped together with its parts does not start. The next tick of a schedule stays, unless
- * it is parked.
+ * that matches the filter and loses all its unfinished parts is dropped too, on whichever queue.
+ * The plan's warnings name the other parents, which will run or fail. The next tick of a schedule
+ * stays, unless it is parked.
  *
  * @param bq A client with a companion.
  * @param queue The queue whose timers are removed.
@@ -298,6 +303,23 @@ async function buildPlan(
   selection.assertNoNearMiss();
   const reviewFindings = await review.result(examinedCount);
   const jobs = action === "drop" && plannedHashes.size > 0 ? await planJobFailures(bq, signal) : {};
+  // A second filter, because `selection` draws its warnings from the messages that it tests.
+  const parentFilter = compileFilter(where, nowMs);
+  const planParent = ({ timer, record, fate }: WaitingAncestor): boolean => {
+    if (timer === undefined) return false;
+    if (plannedHashes.has(hashTimer(timer))) return true;
+    const mayDrop = fate === "starts" && plannedHashes.size < limit &&
+      isQueueAllowed(bq, record.queue);
+    const message = toMessage(bq, timer);
+    if (!mayDrop || !parentFilter.matches(message)) return false;
+    plannedHashes.add(hashTimer(timer));
+    examinedCount++;
+    if (sample.length < SAMPLE_SIZE) sample.push(message.toFoundMessage());
+    return true;
+  };
+  const parentWarnings = jobs.failJobs
+    ? await planParents(bq, queue, plannedHashes, planParent, signal)
+    : [];
   return {
     action,
     timers: true,
@@ -313,6 +335,7 @@ async function buildPlan(
       ...exceptions.warnings(),
       ...selection.warnings,
       ...jobs.warnings ?? [],
+      ...parentWarnings,
     ],
     notes: [...notes, ...jobs.notes ?? []],
     apply: applyOnce(
@@ -323,6 +346,37 @@ async function buildPlan(
       action === "now",
     ),
   };
+}
+
+/**
+ * Offers each waiting ancestor of the planned jobs to `planParent`, and returns the warnings about
+ * them. It reads the timers again, because a plan does not keep their ids.
+ */
+async function planParents(
+  bq: BabelQueue,
+  queue: string,
+  plannedHashes: ReadonlySet<string>,
+  planParent: (ancestor: WaitingAncestor) => boolean,
+  signal: AbortSignal | undefined,
+): Promise<string[]> {
+  const link = await linkOf(bq);
+  async function* plannedIds(): AsyncGenerator<string[]> {
+    const unseen = new Set(plannedHashes);
+    for await (const page of timerPages(link, queue, (timer) => unseen.delete(hashTimer(timer)))) {
+      signal?.throwIfAborted();
+      yield page.map((timer) => toMessage(bq, timer).id);
+      if (unseen.size === 0) return;
+    }
+  }
+  try {
+    const options = { alsoEnds: planParent, signal };
+    const ancestors = await findWaitingAncestors(new Records(link), plannedIds(), options);
+    return describeAncestors(bq, queue, ancestors);
+  } catch (error) {
+    // Credentials created only for drops may not be allowed to read records.
+    if (codeOf(error) !== "unsupported") throw error;
+    return [UNKNOWN_PARENTS];
+  }
 }
 
 /**
@@ -338,15 +392,19 @@ function createTimerWrite(
   return async function* (source, rate, stop) {
     const takeIfPlanned = (timer: ListedTimer): boolean => plannedHashes.delete(hashTimer(timer));
     const link = await linkOf(bq);
+    const records = new Records(link);
     for await (const page of timerPages(link, source.queue, takeIfPlanned, batchSizeOf(rate))) {
       if (stop.aborted) return;
       if (page.length === 0) continue;
       const startMs = source.clock.elapsed();
       // Failing a job can start its parent, so the parent's timer must be gone by then.
       const ancestors = jobs.failJobs && plannedHashes.size > 0
-        ? await findAncestorTimers(link, source.queue, page.map((timer) => toMessage(bq, timer).id))
+        ? await findWaitingAncestors(records, [page.map((timer) => toMessage(bq, timer).id)])
         : [];
-      const batch = [...page, ...ancestors.filter(takeIfPlanned)];
+      const batch = [
+        ...page,
+        ...ancestors.flatMap(({ timer }) => timer ?? []).filter(takeIfPlanned),
+      ];
       const errors = await change(batch, source);
       const jobErrors = await jobs.failJobs?.(batch.map((timer) => toMessage(bq, timer))) ?? [];
       const failed = errors.length;

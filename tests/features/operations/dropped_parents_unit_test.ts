@@ -1,6 +1,6 @@
 /**
  * Tests dropping and restoring the timers of _parents_: jobs that wait for other jobs, their
- * _parts_ (`ancestor_timers.ts`, `dropped_jobs.ts` and `restored_jobs.ts` in
+ * _parts_ (`waiting_ancestors.ts`, `dropped_jobs.ts` and `restored_jobs.ts` in
  * `features/operations/changing/`). A parent waits as a timer, which its last part makes due.
  * `books.ts` explains the nested jobs and their names.
  *
@@ -16,6 +16,7 @@ import {
   planSendTimers,
 } from "@bq/core/operations";
 import assert from "node:assert/strict";
+import { withAllowedQueues } from "../../../cli/inspector/limited_client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type Fixture, HOUR, JOB, rejectAsStoreDown, withJobs } from "../jobs/fixture.ts";
 import { BOOK, bookTest, CHAPTER, PAGE } from "./books.ts";
@@ -99,6 +100,74 @@ test("a drop removes nothing if it cannot look for parents", () =>
     const { done, error } = await plan.apply();
     assert.equal(done, 0);
     assert.match(String(error), /store down/);
+  }));
+
+/** Publishes the book `b` on the queue `books`, with two delayed pages on the default queue. */
+async function publishBookElsewhere({ bq, jobs }: Fixture, customer: number): Promise<unknown[]> {
+  const ran: unknown[] = [];
+  jobs.handle(BOOK, () => void ran.push("book"), { allowFailedParts: true });
+  const page = { message: PAGE, queue: "default", data: { customer: 7 }, delayMs: HOUR };
+  await jobs.publish(BOOK, { customer }, { messageId: "b", queue: "books", after: [page, page] });
+  void bq.run({ queues: ["books"] });
+  return ran;
+}
+
+test("a drop of all its parts saves and removes a matching parent on another queue", () =>
+  withJobs({}, async (fixture) => {
+    const ran = await publishBookElsewhere(fixture, 7);
+    const savedQueues: string[] = [];
+    const plan = await planDropTimers(fixture.bq, "default", {
+      where: "data.customer:7",
+      keep: (lines) => savedQueues.push(...lines.map((line) => JSON.parse(line).queue)),
+    });
+    assert.match(plan.warnings.join(), /also drops parent jobs.*'b' on 'books'/);
+    assert.deepEqual(await plan.apply(), { done: 3, total: 3, failed: 0, stopped: false });
+    await fixture.clock.advance(5_000);
+
+    assert.deepEqual(ran, []);
+    assert.deepEqual(savedQueues, ["default", "default", "books"]);
+    assert.equal((await fixture.jobs.status("b"))?.state, "failed");
+  }));
+
+const STAYING_PARENTS = [
+  { what: "does not match", customer: 8, max: 9, count: 2, fate: "immediately", runs: 1 },
+  { what: "exceeds max", customer: 7, max: 2, count: 2, fate: "immediately", runs: 1 },
+  { what: "keeps a part", customer: 7, max: 1, count: 1, fate: "once their other", runs: 0 },
+];
+
+for (const { what, customer, max, count, fate, runs } of STAYING_PARENTS) {
+  test(`a drop leaves a parent that ${what}, and its plan names the parent`, () =>
+    withJobs({}, async (fixture) => {
+      const ran = await publishBookElsewhere(fixture, customer);
+      const plan = await planDropTimers(fixture.bq, "default", { where: "data.customer:7", max });
+      assert.match(plan.warnings.join(), RegExp(`run or fail ${fate}.*'b' on 'books'`));
+      assert.equal((await plan.apply()).done, count);
+      await fixture.clock.advance(5_000);
+      assert.equal(ran.length, runs);
+    }));
+}
+
+test("a drop neither removes nor names a parent outside the allowed queues", () =>
+  withJobs({}, async (fixture) => {
+    await publishBookElsewhere(fixture, 7);
+    const plan = await planDropTimers(withAllowedQueues(fixture.bq, ["default"]), "default");
+    assert.equal(plan.count, 2);
+    assert.match(plan.warnings.join(), /immediately: 1 outside the allowed queues\./);
+  }));
+
+test("a drop takes along nested parents that are each on another queue", () =>
+  withJobs({}, async ({ bq, jobs, clock }) => {
+    const page = { message: PAGE, queue: "default", data: {}, delayMs: HOUR };
+    jobs.handle(CHAPTER, () => {}, { allowFailedParts: true, after: () => [page] });
+    const after = [{ message: CHAPTER, queue: "chapters", data: {} }];
+    await jobs.publish(BOOK, {}, { messageId: "b", queue: "books", after });
+    void bq.run({ queues: ["chapters"] });
+    await clock.advance(5_000);
+
+    assert.equal((await (await planDropTimers(bq, "default")).apply()).done, 3);
+    await clock.advance(5_000);
+    assert.equal((await jobs.parts("b"))[0]!.state, "failed");
+    assert.equal((await jobs.status("b"))?.state, "failed");
   }));
 
 bookTest("dropping another message with a waiting book's id leaves the book", async (books) => {

@@ -8,7 +8,7 @@
 
 import { BabelQueueError } from "../core/errors.ts";
 import { orUndefined } from "../core/thrown.ts";
-import { refuseTransaction } from "../internal/sql/executor.ts";
+import { clientOfRunner, refuseTransaction } from "../internal/sql/executor.ts";
 import type {
   MysqlConnection,
   PgConnection,
@@ -37,7 +37,16 @@ interface DriverShape {
   readonly listen?: unknown;
   readonly connect?: unknown;
   readonly totalCount?: unknown;
+  readonly begin?: unknown;
+  readonly savepoint?: unknown;
+  readonly release?: unknown;
+  readonly getConnection?: unknown;
+  readonly transaction?: unknown;
+  readonly client?: unknown;
+  readonly isTransaction?: unknown;
   readonly options?: { readonly max?: unknown };
+  readonly config?: { readonly connectionLimit?: unknown };
+  readonly pool?: DriverShape;
 }
 
 /**
@@ -48,7 +57,6 @@ interface DriverShape {
  */
 export function toRunner(dialect: SqlDialect, client: unknown): SqlRunner {
   const shape = toDriverShape(client);
-  const isFunction = (member: unknown): boolean => typeof member === "function";
   if (shape.dialect === dialect && isFunction(shape.query) && isFunction(shape.execute)) {
     return client as SqlRunner;
   }
@@ -79,6 +87,53 @@ export function toRunner(dialect: SqlDialect, client: unknown): SqlRunner {
       : `it is not a ${dialect} client, transaction or runner` +
         (dialect === "sqlite" ? " (for Drizzle on SQLite, pass the database's '$client')" : ""),
   );
+}
+
+/**
+ * Like {@linkcode toRunner}, for a write that must commit or roll back with the caller's own.
+ *
+ * @throws {BabelQueueError} `invalid_option` also for a pool, an executor or a runner on a pool,
+ *   whose statements commit on their own. SQLite has one connection, and is never refused.
+ */
+export function toTransactionRunner(dialect: SqlDialect, transaction: unknown): SqlRunner {
+  const runner = toRunner(dialect, transaction);
+  const what = dialect === "sqlite" ? undefined : describePool(toDriverShape(transaction));
+  if (what === undefined) return runner;
+  throw new BabelQueueError(
+    "invalid_option",
+    `Cannot write to the outbox: the transaction is ${what}, so the message would be published ` +
+      "even after a rollback. Pass the transaction that your callback receives, or the " +
+      "connection on which you ran BEGIN. To publish without other writes, begin a transaction " +
+      "or pass one connection",
+  );
+}
+
+/** Names a value that spreads its statements over several connections. Undefined for any other. */
+function describePool(shape: DriverShape): string | undefined {
+  if (typeof shape.dialect !== "string") return isPool(shape) ? "a pool" : undefined;
+  // An executor's transaction has a `client`, and a custom one may also offer nested transactions.
+  if (isFunction(shape.transaction) && !("client" in shape)) return "an executor";
+  const client = toDriverShape(clientOfRunner(shape));
+  // Kysely hides its pool, but says whether it is a transaction.
+  if (client.isTransaction === false) return "a Kysely instance that is no transaction";
+  return isPool(client) ? "a runner on a pool" : undefined;
+}
+
+/** Returns true for a driver's pool, unless it has one connection, on which a bare BEGIN works. */
+function isPool(shape: DriverShape): boolean {
+  // A transaction or a reserved connection may have all the methods of its pool, as in `Bun.sql`.
+  if (isFunction(shape.savepoint) || isFunction(shape.release)) return false;
+  if (isFunction(shape.getConnection)) {
+    // A pool of `mysql2/promise` wraps a pool with callbacks, which is what Drizzle may hold.
+    return Number((shape.pool ?? shape).config?.connectionLimit) !== 1;
+  }
+  const isPgPool = isFunction(shape.connect) && typeof shape.totalCount === "number";
+  const isPostgresPool = isFunction(shape.unsafe) && isFunction(shape.begin);
+  return (isPgPool || isPostgresPool) && Number(shape.options?.max) !== 1;
+}
+
+function isFunction(member: unknown): boolean {
+  return typeof member === "function";
 }
 
 function toDriverShape(value: unknown): DriverShape {

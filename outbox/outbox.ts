@@ -71,8 +71,8 @@ export class Outbox {
   }
 
   /**
-   * Writes one message in your transaction, which you then commit or roll back. Pass the
-   * transaction and not the pool, or the message survives a rollback.
+   * Writes one message in your transaction, which you then commit or roll back. A pool is refused
+   * with `invalid_option`, because its message would survive a rollback.
    *
    * Await each publish and statement in turn. Under `Promise.all`, a row can be written after the
    * rollback, and is then committed on its own. On PostgreSQL, it can also hide a serialization

@@ -27,7 +27,7 @@ import { queryStoreRows } from "../internal/sql/names.ts";
 import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
 import { batchClientRunner } from "./http_clients.ts";
 import { Claims } from "./claims.ts";
-import { type Listen, toRunner } from "./clients.ts";
+import { type Listen, toRunner, toTransactionRunner } from "./clients.ts";
 import { toColumns, toErrorColumn, toRecord } from "./columns.ts";
 import {
   buildRowValues,
@@ -221,8 +221,8 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * @param details Key, headers and delay.
    * @param transaction The client's open transaction, or a runner that wraps it.
    * @returns The row's id.
-   * @throws {BabelQueueError} `invalid_option` when the transaction is not a client of this
-   *   database.
+   * @throws {BabelQueueError} `invalid_option` when the transaction is a pool, or is not a client
+   *   of this database.
    */
   async save(
     encoded: string,
@@ -232,7 +232,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   ): Promise<string> {
     const target = transaction instanceof Reservation
       ? transaction
-      : this.#withAdvice(toRunner(this.#dialectName, transaction));
+      : this.#withAdvice(toTransactionRunner(this.#dialectName, transaction));
     const { expressions, values } = buildRowValues(this.#dialectName, encoded, queue, details);
     if (target instanceof Reservation) {
       return await target.fill(WRITTEN_COLUMNS, expressions, values);

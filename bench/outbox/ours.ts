@@ -29,7 +29,7 @@ export async function createFilledTable(
   const store = postgresStore(sql, { table });
   await store.migrate();
   const bq = new BabelQueue(memory(), { queue: "orders" });
-  await new Outbox(bq, store).publish(sql, URN, DATA);
+  await sql.begin((tx) => new Outbox(bq, store).publish(tx, URN, DATA));
   await bq.close();
   await sql`INSERT INTO ${sql(table)} (queue, body)
     SELECT queue, body FROM ${sql(table)}, generate_series(2, ${count})`;

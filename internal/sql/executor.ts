@@ -270,3 +270,17 @@ export async function runMigration(migrate: () => Promise<void>): Promise<void> 
 }
 
 export { isCopying } from "./postgres_copy.ts";
+
+/** The driver client of each built-in runner, so that the outbox can refuse a runner on a pool. */
+const runnerClients: WeakMap<object, unknown> = new WeakMap();
+
+/** Records that `runner` sends its statements through `client`, and returns the runner. */
+export function runnerOn(client: unknown, runner: SqlRunner): SqlRunner {
+  runnerClients.set(runner, client);
+  return runner;
+}
+
+/** Returns the client of a built-in runner, or undefined for any other value. */
+export function clientOfRunner(runner: object): unknown {
+  return runnerClients.get(runner);
+}

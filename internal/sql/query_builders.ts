@@ -8,6 +8,7 @@
 import { rethrowWithoutUrl } from "../util/sql_errors.ts";
 import {
   refuseClient,
+  runnerOn,
   type SqlDialect,
   type SqlRow,
   type SqlRunner,
@@ -46,13 +47,13 @@ export function kyselyRunner<Database>(
   }>,
   dialect: SqlDialect = "postgres",
 ): SqlRunner {
-  return {
+  return runnerOn(db, {
     dialect,
     query: async (text, values) =>
       (await hidingUrl(buildQuery(sql, text, values).execute(db))).rows as SqlRow[],
     execute: async (text, values) =>
       Number((await hidingUrl(buildQuery(sql, text, values).execute(db))).numAffectedRows ?? 0),
-  };
+  });
 }
 
 /**
@@ -86,7 +87,7 @@ export function drizzleRunner<Query>(
     );
   }
   guardPgPool(Object(db).$client);
-  return {
+  return runnerOn(Object(db).$client, {
     dialect,
     query: async (text, values) => {
       const result = await hidingUrl(db.execute(buildQuery(sql, text, values)));
@@ -98,7 +99,7 @@ export function drizzleRunner<Query>(
       const counts = (dialect === "mysql" ? (result as unknown[])[0] : result) as DriverResult;
       return counts.rowCount ?? counts.count ?? counts.affectedRows ?? 0;
     },
-  };
+  });
 }
 
 /**

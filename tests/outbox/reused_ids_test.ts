@@ -16,7 +16,7 @@ import type { SqlRunner } from "../../internal/sql/mod.ts";
 import { type Outbox, OutboxRelay } from "../../outbox/mod.ts";
 import { idsToMark } from "../../outbox/recent_claims.ts";
 import { text } from "../fixtures/bytes.ts";
-import { clientsOfFile } from "../fixtures/databases.ts";
+import { autocommit, clientsOfFile } from "../fixtures/databases.ts";
 import { eventually } from "../fixtures/harness.ts";
 import { FAST_RELAY, runRelayUntil, URN } from "./fixture.ts";
 import { STORE_FACTORIES, testsOver } from "./sql_fixture.ts";
@@ -42,7 +42,7 @@ async function loseAllRows(db: SqlRunner, table: string): Promise<void> {
 }
 
 async function write(outbox: Outbox, db: SqlRunner, serials: readonly number[]): Promise<void> {
-  for (const serial of serials) await outbox.publish(db, URN, { serial });
+  for (const serial of serials) await outbox.publish(autocommit(db), URN, { serial });
 }
 
 async function queuedSerials(bq: BabelQueue): Promise<number[]> {
@@ -127,13 +127,13 @@ for (const client of await clientsOfFile()) {
   testOutbox(
     "keeps a new row when a mark is repeated after a failover and many empty claims",
     async ({ db, store }) => {
-      const id = await store.save("{}", "orders", {}, db);
+      const id = await store.save("{}", "orders", {}, autocommit(db));
       await store.claim(1, LEASE_MS);
       await store.published([id]);
       // The store remembers 16 claims, so empty ones must not count.
       for (let claims = 0; claims < 20; claims++) await store.claim(1, LEASE_MS);
       await loseAllRows(db, store.table);
-      assert.equal(await store.save("{}", "orders", {}, db), id);
+      assert.equal(await store.save("{}", "orders", {}, autocommit(db)), id);
       await store.published([id]);
       assert.equal((await store.backlog()).pending, 1);
     },
@@ -175,11 +175,11 @@ for (const client of await clientsOfFile()) {
   testOutbox(
     "keeps an unsent new row when one mark covers claims from before and after a failover",
     async ({ db, store }) => {
-      const id = await store.save("{}", "orders", {}, db);
+      const id = await store.save("{}", "orders", {}, autocommit(db));
       const before = await store.claim(1, LEASE_MS);
       await loseAllRows(db, store.table);
-      await store.save("{}", "unsent", {}, db);
-      const sentId = await store.save("{}", "sent", {}, db);
+      await store.save("{}", "unsent", {}, autocommit(db));
+      const sentId = await store.save("{}", "sent", {}, autocommit(db));
       const after = await store.claim(2, LEASE_MS);
 
       await store.published(
@@ -193,10 +193,10 @@ for (const client of await clientsOfFile()) {
   testOutbox(
     "keeps a new row when a relay marks a claim that the store has forgotten",
     async ({ db, store }) => {
-      const id = await store.save("{}", "orders", {}, db);
+      const id = await store.save("{}", "orders", {}, autocommit(db));
       const { token } = await store.claim(1, LEASE_MS);
       await loseAllRows(db, store.table);
-      await store.save("{}", "orders", {}, db);
+      await store.save("{}", "orders", {}, autocommit(db));
       // The store remembers 16 claims.
       for (let claims = 0; claims < 20; claims++) {
         await store.release((await store.claim(1, LEASE_MS)).token, [id]);
@@ -213,7 +213,7 @@ for (const client of await clientsOfFile()) {
     const runner = { dialect: db.dialect, query: db.query, execute };
     const watched = STORE_FACTORIES[db.dialect](runner, { table: store.table });
     const ids: string[] = [];
-    while (ids.length < 4) ids.push(await store.save("{}", "orders", {}, db));
+    while (ids.length < 4) ids.push(await store.save("{}", "orders", {}, autocommit(db)));
     await watched.claim(2, LEASE_MS);
     await watched.claim(2, LEASE_MS);
 
@@ -226,7 +226,7 @@ for (const client of await clientsOfFile()) {
     "marks claimed, parked, released and unclaimed rows in one call",
     async ({ db, store }) => {
       const ids: string[] = [];
-      while (ids.length < 5) ids.push(await store.save("{}", "orders", {}, db));
+      while (ids.length < 5) ids.push(await store.save("{}", "orders", {}, autocommit(db)));
       const [parkedId, releasedId] = ids as [string, string];
       const { token } = await store.claim(3, LEASE_MS);
       await store.claim(1, LEASE_MS);

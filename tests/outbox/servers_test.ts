@@ -17,6 +17,7 @@ import type { SqlRunner } from "../../internal/sql/mod.ts";
 import { BabelQueue, memory } from "../../mod.ts";
 import { mysqlStore, OutboxRelay, postgresStore, type SqlOutboxStore } from "../../outbox/mod.ts";
 import { absentSql, brokerOfFile, startSql } from "../fixtures/brokers/mod.ts";
+import { autocommit } from "../fixtures/databases.ts";
 import { test } from "../fixtures/harness.ts";
 import { openOutbox } from "./databases.ts";
 
@@ -58,7 +59,7 @@ for (const { name, createStore, kind, server, ignore } of SERVERS) {
           // they waited for its lock.
           await store.save("{}", "orders", {}, tx);
           const ids: string[] = [];
-          while (ids.length < 30) ids.push(await store.save("{}", "orders", {}, db));
+          while (ids.length < 30) ids.push(await store.save("{}", "orders", {}, autocommit(db)));
           await store.release((await store.claim(100, 60_000)).token, ids);
           assert.deepEqual((await store.claim(100, 60_000)).records.map(({ id }) => id), ids);
           const retainingStore = createStore(client, {
@@ -113,7 +114,7 @@ for (const { name, server, ignore } of MYSQL_SERVERS) {
     const { db, store, close } = await openOutbox("mysql2", server().url, "split_reads");
     try {
       await store.migrate();
-      const id = await store.save("{}", "orders", {}, db);
+      const id = await store.save("{}", "orders", {}, autocommit(db));
       await db.transaction(async (replica) => {
         await replica.query("SELECT id FROM split_reads");
         const proxy: SqlRunner = {
@@ -134,7 +135,7 @@ test("postgresStore() does not claim a row that another transaction has locked",
   const { db, store, close } = await openOutbox("pg", postgres().url, "box");
   try {
     await store.migrate();
-    for (const queue of ["locked", "free"]) await store.save("{}", queue, {}, db);
+    for (const queue of ["locked", "free"]) await store.save("{}", queue, {}, autocommit(db));
     await db.transaction(async (tx) => {
       await tx.query("SELECT id FROM box WHERE queue = 'locked' FOR UPDATE");
       assert.deepEqual((await store.claim(9, 60_000)).records.map(({ queue }) => queue), ["free"]);
@@ -153,7 +154,7 @@ test("mysqlStore() does not use up the server's prepared statements", async () =
     const error = "it's \\ ? \u{1f600}";
     // One new prepared statement per round would exceed the limit of 20.
     for (let n = 0; n < 30; n++) {
-      const id = await store.save("{}", "orders", {}, db);
+      const id = await store.save("{}", "orders", {}, autocommit(db));
       await store.release((await store.claim(1, 60_000)).token, [id]);
       const { token } = await store.claim(1, 60_000);
       await store.failed(token, [{ id, error, counted: true, retryInMs: null }]);
@@ -166,13 +167,13 @@ test("mysqlStore() does not use up the server's prepared statements", async () =
 }, { ignore: noMysql });
 
 /** Asserts that a store can save, claim, park, unpark, mark and discard delayed rows with a key. */
-async function assertRowLifeCycle(store: SqlOutboxStore, client: unknown): Promise<void> {
+async function assertRowLifeCycle(store: SqlOutboxStore, tx: unknown): Promise<void> {
   await store.migrate();
   await store.migrate();
   const details = { key: "k", delayMs: 3_600_000 };
   const ids = [
-    await store.save("{}", "q", details, client),
-    await store.save("{}", "q", details, client),
+    await store.save("{}", "q", details, tx),
+    await store.save("{}", "q", details, tx),
   ];
   const assertClaimableThenPark = async (id: string): Promise<void> => {
     const { token, records } = await store.claim(9, 60_000);
@@ -198,7 +199,7 @@ for (const transform of ["camel", "pascal"] as const) {
   test(
     `postgresStore() works with a client that converts column names to ${transform} case`,
     async () => {
-      const sql = postgresClient(postgres().url, { transform: postgresClient[transform] });
+      const sql = postgresClient(postgres().url, { transform: postgresClient[transform], max: 1 });
       await assertRowLifeCycle(postgresStore(sql, { table: transform }), sql).finally(() =>
         sql.end()
       );
@@ -258,7 +259,7 @@ for (const { name, server, ignore } of MYSQL_SERVERS) {
   test(
     `mysqlStore() on ${name} works with the key index of release 0.2.0, and without secondary indexes`,
     async () => {
-      const { db, client, store, close } = await openOutbox("mysql2", server().url, "old");
+      const { db, store, close } = await openOutbox("mysql2", server().url, "old");
       try {
         await store.migrate();
         await db.execute(
@@ -266,10 +267,10 @@ for (const { name, server, ignore } of MYSQL_SERVERS) {
         );
         // A migration must leave the older index as it is.
         await store.migrate({ ...db, execute: (sql: string) => assert.fail(sql) });
-        await assertRowLifeCycle(store, client);
+        await assertRowLifeCycle(store, autocommit(db));
 
         await db.execute("ALTER TABLE old DROP INDEX old_order, DROP INDEX old_due");
-        await store.save("{}", "q", { key: "k" }, db);
+        await store.save("{}", "q", { key: "k" }, autocommit(db));
         assert.equal((await mysqlStore(client, { table: "old" }).claim(1, 1)).records.length, 1);
       } finally {
         await close();

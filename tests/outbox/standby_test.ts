@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { Outbox, OutboxRelay, postgresStore } from "@bq/core/outbox";
 import { absentSql, startPostgresStandby, startProxy, startSql } from "../fixtures/brokers/mod.ts";
-import { CLIENT_OPENERS } from "../fixtures/databases.ts";
+import { autocommit, CLIENT_OPENERS } from "../fixtures/databases.ts";
 import { withCleanup } from "../fixtures/cleanup.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { FAST_RELAY, runRelayUntil, URN } from "./fixture.ts";
@@ -54,13 +54,17 @@ for (const keepPublishedMs of [0, 3_600_000]) {
       );
       const outbox = new Outbox(bq, postgresStore());
       replication.refuse();
-      for (const serial of serialsFrom(0)) await outbox.publish(primaryDb, URN, { serial });
+      for (const serial of serialsFrom(0)) {
+        await outbox.publish(autocommit(primaryDb), URN, { serial });
+      }
 
       async function failOver(): Promise<void> {
         await eventually(() => hasFailed);
         await primary.kill();
         await standbyDb.query("SELECT pg_promote()");
-        for (const serial of serialsFrom(ROWS)) await outbox.publish(standbyDb, URN, { serial });
+        for (const serial of serialsFrom(ROWS)) {
+          await outbox.publish(autocommit(standbyDb), URN, { serial });
+        }
         const [oldest] = await standbyDb.query("SELECT min(id) AS id FROM babelqueue_outbox");
         assert.ok(
           Number(oldest!["id"]) <= ROWS,

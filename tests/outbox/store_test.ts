@@ -20,7 +20,7 @@ import { bodyText } from "../fixtures/bytes.ts";
 import { FAST_RELAY, runRelayUntil } from "./fixture.ts";
 import { STORE_FACTORIES, testsOver } from "./sql_fixture.ts";
 import { eventually } from "../fixtures/harness.ts";
-import { clientsOfFile, tableName } from "../fixtures/databases.ts";
+import { autocommit, clientsOfFile, tableName } from "../fixtures/databases.ts";
 import { queryBuilders } from "../internal/sql/query_builders.ts";
 
 const URN = "urn:babel:orders:created";
@@ -41,7 +41,12 @@ for (const database of await clientsOfFile()) {
     async ({ db, store }) => {
       // Each "é" has two bytes, so row 1 exceeds 4 MiB alone, and rows 2 and 3 do so together.
       for (const length of [2_200_000, 1_100_000, 1_100_000, 1, 1, 1]) {
-        await store.save(JSON.stringify({ text: "é".repeat(length) }), "orders", {}, db);
+        await store.save(
+          JSON.stringify({ text: "é".repeat(length) }),
+          "orders",
+          {},
+          autocommit(db),
+        );
       }
       const idsByClaim: string[][] = [];
       for (let n = 0; n < 4; n++) {
@@ -123,8 +128,8 @@ for (const database of await clientsOfFile()) {
 
   testOutbox(
     "gives each row to one claim, and to another only after a release or an expired lease",
-    async ({ outbox, client, store, createStore }) => {
-      for (let n = 0; n < 30; n++) await outbox.publish(client, URN, { n });
+    async ({ db, outbox, store, createStore }) => {
+      for (let n = 0; n < 30; n++) await outbox.publish(autocommit(db), URN, { n });
       const other = createStore();
       const claims = await Promise.all(
         [store, other, store, other].map((claimant) => claimant.claim(10, LEASE_MS)),
@@ -158,9 +163,12 @@ for (const database of await clientsOfFile()) {
 
   testOutbox(
     "claims only the oldest row of each queue and key, until that row is published",
-    async ({ outbox, client, store, createStore }) => {
+    async ({ db, outbox, store, createStore }) => {
       const write = (n: number, key?: string, queue = "orders") =>
-        outbox.publish(client, URN, { n }, { queue, ...(key === undefined ? {} : { key }) });
+        outbox.publish(autocommit(db), URN, { n }, {
+          queue,
+          ...(key === undefined ? {} : { key }),
+        });
       await write(1, "a");
       await write(2, "a");
       await write(3, "b");
@@ -213,8 +221,8 @@ for (const database of await clientsOfFile()) {
 
   testOutbox(
     "ignores release() and failed() from an expired claim whose row was taken over",
-    async ({ outbox, client, store, createStore }) => {
-      await outbox.publish(client, URN, {});
+    async ({ db, outbox, store, createStore }) => {
+      await outbox.publish(autocommit(db), URN, {});
       const expired = await store.claim(1, 1);
       const id = expired.records[0]!.id;
       const other = createStore();
@@ -239,8 +247,8 @@ for (const database of await clientsOfFile()) {
 
   testOutbox(
     "parks, lists, unparks and discards rows; a parked row blocks its key by default",
-    async ({ outbox, client, store, createStore }) => {
-      for (let n = 1; n <= 3; n++) await outbox.publish(client, URN, { n }, { key: "a" });
+    async ({ db, outbox, store, createStore }) => {
+      for (let n = 1; n <= 3; n++) await outbox.publish(autocommit(db), URN, { n }, { key: "a" });
       const claim = await store.claim(10, LEASE_MS);
       const [{ id } = { id: "" }] = claim.records;
       const error = "Error: " + "é".repeat(600);
@@ -277,8 +285,8 @@ for (const database of await clientsOfFile()) {
 
   testOutbox(
     "keeps a published row for 'keepPublishedMs', and then purges it",
-    async ({ db, outbox, client, store, createStore }) => {
-      await outbox.publish(client, URN, { n: 1 });
+    async ({ db, outbox, store, createStore }) => {
+      await outbox.publish(autocommit(db), URN, { n: 1 });
       const { records } = await store.claim(10, LEASE_MS);
       await store.published(records.map(({ id }) => id));
       const statuses = async (): Promise<unknown[]> =>
@@ -395,7 +403,7 @@ for (const database of await clientsOfFile()) {
 
   testOutbox(
     "rejects a key or a queue name of more than 255 characters",
-    async ({ outbox, client }) => {
+    async ({ db, outbox }) => {
       const long = "x".repeat(256);
       const cases = [
         { what: "a long key", options: { key: long }, error: /key has 256 characters/ },
@@ -413,24 +421,24 @@ for (const database of await clientsOfFile()) {
       ];
       for (const { what, options, error } of cases) {
         await assert.rejects(
-          outbox.publish(client, URN, {}, options),
+          outbox.publish(autocommit(db), URN, {}, options),
           error,
           `${what} must be rejected with its length`,
         );
       }
 
       const longestAllowed = "x".repeat(255);
-      await outbox.publish(client, URN, {}, { key: longestAllowed, queue: longestAllowed });
+      await outbox.publish(autocommit(db), URN, {}, { key: longestAllowed, queue: longestAllowed });
     },
   );
 
   testOutbox(
     "migrates a table with an uppercase name twice, and stores a NUL in an error as a space",
-    async ({ db, client, createStore }) => {
+    async ({ db, createStore }) => {
       const store = createStore({ table: tableName().toUpperCase() });
       await store.migrate();
       await store.migrate();
-      const id = await store.save("{}", "orders", { delayMs: 2 ** 40 }, client);
+      const id = await store.save("{}", "orders", { delayMs: 2 ** 40 }, autocommit(db));
       const { token } = await store.claim(1, LEASE_MS);
       await store.failed(token, [{ id, error: "a\0b", counted: true, retryInMs: null }]);
       assert.equal((await store.parked())[0]?.lastError, "a b");
@@ -457,11 +465,13 @@ for (const database of await clientsOfFile()) {
 
   testOutbox(
     "works in a table whose name is a reserved word",
-    async ({ db, client, bq, createStore }) => {
+    async ({ db, bq, createStore }) => {
       const store = createStore({ table: "order", keepPublishedMs: 1 });
       await store.migrate();
       await store.migrate();
-      for (const body of ["{}", "no JSON"]) await store.save(body, "orders", { key: "k" }, client);
+      for (const body of ["{}", "no JSON"]) {
+        await store.save(body, "orders", { key: "k" }, autocommit(db));
+      }
       assert.equal((await new OutboxRelay(bq, store).drain()).published, 1);
       await store.purge();
       // The relay has parked the row that is not JSON.
@@ -605,8 +615,8 @@ for (const database of await clientsOfFile()) {
     assert.equal(getEventListeners(signal, "abort").length, 0);
   });
 
-  testOutbox("relays over a pool of one connection", async ({ outbox, client, store, bq }) => {
-    await outbox.publish(client, URN, {});
+  testOutbox("relays over a pool of one connection", async ({ db, outbox, store, bq }) => {
+    await outbox.publish(autocommit(db), URN, {});
     const pool = new pg.Pool({ ...(client as pg.Pool).options, max: 1 });
     const relay = new OutboxRelay(bq, postgresStore(pool, { table: store.table }), FAST_RELAY);
     await runRelayUntil(relay, async () => assert.equal((await bq.size()).ready, 1))

@@ -20,7 +20,7 @@ import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { absentSql, brokerOfFile, startSql } from "../../fixtures/brokers/mod.ts";
 import { bodyText } from "../../fixtures/bytes.ts";
-import { CLIENT_OPENERS, tableName } from "../../fixtures/databases.ts";
+import { autocommit, CLIENT_OPENERS, tableName } from "../../fixtures/databases.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
 const URN = "urn:babel:orders:created";
@@ -126,7 +126,7 @@ for (const level of ["repeatable read", "serializable"]) {
         table,
       });
       await store.migrate();
-      const id = await store.save("{}", "orders", {}, db);
+      const id = await store.save("{}", "orders", {}, autocommit(db));
       await runIntoConflict(db, `UPDATE ${table} SET attempts = 1`, () => store.published([id]));
       assert.equal(await countRows(db, table), 0);
     },
@@ -205,7 +205,7 @@ for (const level of ["repeatable read", "serializable"]) {
   testAtLevel("a store in the caller's transaction rethrows a conflict", async ({ db, table }) => {
     const store = postgresStore(db, { table });
     await store.migrate();
-    const id = await store.save("{}", "orders", {}, db);
+    const id = await store.save("{}", "orders", {}, autocommit(db));
     await db.execute(`UPDATE ${table} SET status = 'parked'`);
     const discarding = db.transaction(async (tx) => {
       // The first query takes the snapshot, and another connection then changes the row.

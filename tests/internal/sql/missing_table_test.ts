@@ -73,7 +73,7 @@ for (const { name, ignore, open } of await clientsOfFile()) {
             () => outboxStore.discard(["1"]),
           ],
           "migrate(client) on the outbox store": [
-            () => new Outbox(bq, writeOnlyStore).publish(client, URN, {}),
+            () => executor.transaction((tx) => new Outbox(bq, writeOnlyStore).publish(tx, URN, {})),
           ],
           "migrate() on the idempotency store": [
             () => idempotencyStore.claim("id", "token", 1_000),

@@ -17,7 +17,12 @@
 
 import { systemClock } from "../core/clock.ts";
 import { SCHEMA_VERSION } from "../core/contract.ts";
-import { type HandlerContext, isWorkerContext, MessageContext } from "../runtime/api/context.ts";
+import {
+  type HandlerContext,
+  isWorkerContext,
+  MessageContext,
+  signalOf,
+} from "../runtime/api/context.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
 import {
   markBuiltInMiddleware,
@@ -215,7 +220,7 @@ export function otel(options: OtelOptions = {}): Plugin {
         // `untilAborted` runs the same race without the cost of creating an `AbortSignal`.
         return ctx instanceof MessageContext
           ? ctx.untilAborted(handlerPromise)
-          : firstOf(handlerPromise, ctx.signal);
+          : firstOf(handlerPromise, signalOf(ctx));
       };
       const work = tracer === undefined
         ? runUntilAborted
@@ -223,7 +228,7 @@ export function otel(options: OtelOptions = {}): Plugin {
       try {
         await (metrics === undefined ? work() : metrics.measureHandler(ctx, systemClock, work));
       } catch (error) {
-        if (!ctx.signal.aborted || handlerPromise === undefined) throw error;
+        if (!signalOf(ctx).aborted || handlerPromise === undefined) throw error;
         // The abort only ends the span and the measurement. Outer plugins wait for the handler.
         await handlerPromise;
       }

@@ -3,7 +3,8 @@
  *
  * 1. _Claim_ the message's id in the store. A claim is a lock with a lease and a unique token. If
  *    another delivery holds it, defer the message. If the id is already marked, skip the message,
- *    or fail it if the mark is another consumer's (see `identity.ts`).
+ *    or fail it if the mark is another consumer's (see `identity.ts`) or doubtful (see
+ *    `doubtful_marks.ts`).
  * 2. Run the handler, and extend the lease three times per `leaseMs`.
  * 3. On success, replace the claim with a _mark_, the record that the message was handled. On
  *    failure, release the claim so that a retry can run.
@@ -15,15 +16,28 @@ import { BabelQueueError, DependencyError, NonRetriableError } from "../../core/
 import { catchRejection, codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
 import { chargedStepMs, STORE_TIMEOUT_STEP_MS } from "../../internal/util/timeouts.ts";
-import { deliveryOf, type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
+import {
+  deliveryOf,
+  type HandlerContext,
+  isWorkerContext,
+  signalOf,
+} from "../../runtime/api/context.ts";
 import type { Middleware } from "../../runtime/api/plugin.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
+import {
+  deadLetterConsumerOf,
+  doubtfulMarkError,
+  isAwaitedRedrive,
+  isDoubtful,
+  MAY_BE_UNFINISHED,
+  mayHaveStoppedEarly,
+} from "./doubtful_marks.ts";
 import { CLAIMED_WITH_WARNING, FULL_WARNING } from "./full_server.ts";
 import { assertSameConsumer, type Identity } from "./identity.ts";
 import { isMessageFault } from "./message_faults.ts";
 import type { ResolvedIdempotentOptions } from "./options.ts";
 import type { ClaimingStore, ClaimResult, MaybePromise } from "./store.ts";
-import { warnOfFailureAfterMark, warnOfIgnoredAbort } from "./warnings.ts";
+import { warnOfFailureAfterMark } from "./warnings.ts";
 
 /** A claim that this worker holds while a handler runs. */
 export interface Claim extends Identity {
@@ -81,8 +95,8 @@ export function findHeldClaim(
  *   message frees its handler slot while the mark is being written.
  * @throws {ClaimedError} if another delivery of the message holds the claim.
  * @throws {DependencyError} if the store fails or times out on the claim.
- * @throws {NonRetriableError} if another consumer has marked the id, or if `work` throws after its
- *   transaction has committed this claim's mark.
+ * @throws {NonRetriableError} if another consumer has marked the id, if the mark is doubtful, or if
+ *   `work` throws after its transaction has committed this claim's mark.
  * @throws whatever else `work` throws.
  */
 export async function runWithClaim(
@@ -101,7 +115,12 @@ export async function runWithClaim(
   // A message may free its slot before its mark is written. The next message in that slot may be a
   // duplicate, whose claim must not overtake the mark.
   if (options.marksInFlight.has(id)) await options.marksInFlight.get(id);
-  const claimResult = await acquireClaim(claim, options, delivery ?? ctx);
+  let claimResult = await acquireClaim(claim, options, delivery ?? ctx);
+  // A custom store may return the consumer as text.
+  if (claimResult.kind === "done" && isDoubtful(Number(claimResult.consumer), identity)) {
+    await removeMarkForRedrive(claim, options, ctx, Number(claimResult.consumer));
+    claimResult = await acquireClaim(claim, options, delivery ?? ctx);
+  }
   if (claimResult.kind === "done") {
     assertSameConsumer(ctx, identity, claimResult.consumer);
     orUndefined(() => catchRejection("onDuplicate", onDuplicate(ctx)));
@@ -130,10 +149,11 @@ export async function runWithClaim(
   if (delivery) heldClaims.set(delivery, [...heldClaims.get(delivery) ?? [], claim]);
   const stopExtending = Promise.withResolvers<void>();
   void keepExtending(claim, options, ctx, stopExtending.promise);
+  let markedBy = consumer;
   const writeMark = async (): Promise<void> => {
     // The handler's effects have happened, so a store error must no longer fail the message.
     if (!claim.isMarked) {
-      const markWrite = tryStoreCall(() => store.remember(id, ttlMs, consumer));
+      const markWrite = tryStoreCall(() => store.remember(id, ttlMs, markedBy));
       options.marksInFlight.set(id, markWrite);
       if (middleware && isWorkerContext(ctx)) ctx.leaveSlot(middleware);
       await markWrite;
@@ -152,8 +172,8 @@ export async function runWithClaim(
     if (isWorkerContext(ctx) && ctx["~run"].reason) {
       // User code has swallowed a transaction's abort. A mark would make the retry skip its writes.
       if (!claim.isMarked && ctx["~run"].unfinishedTransactions > 0) throw ctx["~run"].reason;
-      if (!claim.isMarked) warnOfIgnoredAbort(ctx);
-      else if (!claim.wasAbortedInCommit) warnOfFailureAfterMark(ctx);
+      if (mayHaveStoppedEarly(ctx)) markedBy = MAY_BE_UNFINISHED;
+      if (claim.isMarked && !claim.wasAbortedInCommit) warnOfFailureAfterMark(ctx);
     }
     // A job's result must be stored before the mark. If that fails, the mark may be postponed.
     const writeBeforeMark = middleware && isWorkerContext(ctx) &&
@@ -170,6 +190,29 @@ export async function runWithClaim(
   if (lateMark === undefined) return await pauseTimeoutDuring(ctx, writeMark());
   // Keep extending the claim until `lateMark` resolves, then mark in this async context.
   void lateMark.then((isDue) => (stopExtending.resolve(), isDue ? writeMark() : void release()));
+}
+
+/**
+ * Removes a doubtful mark, if this delivery is the redrive that the mark waits for.
+ *
+ * @throws {NonRetriableError} for any other delivery.
+ * @throws {DependencyError} if the store fails or times out.
+ */
+async function removeMarkForRedrive(
+  { store, id, ttlMs }: Claim,
+  options: ResolvedIdempotentOptions,
+  ctx: HandlerContext,
+  markedBy: number,
+): Promise<void> {
+  try {
+    if (isAwaitedRedrive(ctx, markedBy)) return await withStoreTimeout(store.forget(id), options);
+    if (markedBy === MAY_BE_UNFINISHED) {
+      await withStoreTimeout(store.remember(id, ttlMs, deadLetterConsumerOf(ctx)), options);
+    }
+  } catch (cause) {
+    throw storeOutageError(`update the mark of message '${ctx.messageId}'`, cause);
+  }
+  throw doubtfulMarkError(ctx, markedBy);
 }
 
 /**
@@ -272,7 +315,7 @@ async function keepExtending(
       options,
     );
   for (;;) {
-    if (await wait(leaseMs / 3, stop) || ctx.signal.aborted) return;
+    if (await wait(leaseMs / 3, stop) || signalOf(ctx).aborted) return;
     // Keep trying after an error, because the store may recover before the lease expires.
     claim.extending = extend().catch(() => true);
     if (!await claim.extending) return;

@@ -11,13 +11,16 @@
  * part may be optional, or unrelated messages may all share the key. So its mark names the message
  * as the consumer: a redelivery is skipped, and another message is dead-lettered.
  *
+ * A key that shows an empty value, as `order:null` does, is more often right. Its mark names the
+ * payload: an equal payload is skipped, and another is dead-lettered.
+ *
  * @module
  */
 
 import { BabelQueueError, NonRetriableError } from "../../core/errors.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import { type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
-import { isIncompleteKey } from "./incomplete_keys.ts";
+import { findGap, type Gap } from "./incomplete_keys.ts";
 import type { IdempotentOptions } from "./options.ts";
 import { isUsableId, keyOfMessage } from "./store.ts";
 
@@ -27,7 +30,8 @@ export interface Identity {
   readonly id: string;
   /** Undefined for a complete `key`, whose mark counts for every consumer. */
   readonly consumer?: number | undefined;
-  readonly isIncomplete?: boolean;
+  /** Set for an incomplete `key`. */
+  readonly gap?: Gap;
 }
 
 /**
@@ -43,8 +47,10 @@ export function identify(ctx: HandlerContext, key: IdempotentOptions["key"]): Id
   const userKey: unknown = key(ctx);
   if (isUsableId(userKey)) {
     const id = keyOfMessage(userKey, ctx.envelope?.meta);
-    if (userKey === ctx.messageId || !isIncompleteKey(userKey, ctx.data)) return { id };
-    return { id, consumer: hashOf(nameOfMessage(ctx)), isIncomplete: true };
+    const gap = userKey === ctx.messageId ? undefined : findGap(userKey, ctx.data);
+    if (gap === undefined) return { id };
+    const name = gap === "missing" ? nameOfMessage(ctx) : nameOfPayload(ctx);
+    return { id, consumer: hashOf(name), gap };
   }
   throw new BabelQueueError(
     "invalid_option",
@@ -68,6 +74,21 @@ function nameOfMessage(ctx: HandlerContext): string {
   return orUndefined(() => JSON.stringify(ctx.envelope.data, printBigint)) ?? "";
 }
 
+/**
+ * Returns a text that equal payloads share, whatever the order of their fields. It reads
+ * `ctx.data`, because the envelope's ciphertext differs with each publish. Marks contain its hash,
+ * so never change it.
+ */
+function nameOfPayload(ctx: HandlerContext): string {
+  const normalize = (_: string, value: unknown): unknown => {
+    if (typeof value === "bigint") return String(value);
+    if (typeof value !== "object" || value === null || Array.isArray(value)) return value;
+    return Object.fromEntries(Object.entries(value).sort(([a], [b]) => a < b ? -1 : 1));
+  };
+  // If middleware has added a cycle, the mark covers only this message.
+  return orUndefined(() => JSON.stringify(ctx.data, normalize)) ?? nameOfMessage(ctx);
+}
+
 function consumerOf(ctx: HandlerContext): number {
   const group = isWorkerContext(ctx) ? ctx["~copyFor"] : undefined;
   return hashOf(`${ctx.urn}\n${ctx.queue}\n${group ?? ""}`);
@@ -77,7 +98,7 @@ function consumerOf(ctx: HandlerContext): number {
  * Hashes a text into nine digits, which Redis stores as an integer. The hash is 32-bit FNV-1a over
  * UTF-16 code units. Marks contain it, so never change it.
  */
-function hashOf(text: string): number {
+export function hashOf(text: string): number {
   let hash = 0x811c9dc5;
   for (let index = 0; index < text.length; index++) {
     hash = Math.imul(hash ^ text.charCodeAt(index), 0x01000193);
@@ -88,17 +109,20 @@ function hashOf(text: string): number {
 /** Throws if a message's mark names another consumer. A mark without one counts for everyone. */
 export function assertSameConsumer(
   ctx: HandlerContext,
-  { id, consumer, isIncomplete }: Identity,
+  { id, consumer, gap }: Identity,
   markedBy: number | undefined,
 ): void {
   // A custom store may return the number as text, or null for none.
   if (consumer === undefined || !markedBy || Number(markedBy) === consumer) return;
-  if (isIncomplete) {
+  if (gap !== undefined) {
+    const finding = gap === "missing"
+      ? "'undefined' or '[object …]', and another message"
+      : "'null', 'NaN' or 'Invalid Date', and another payload";
     // The key is not quoted, because it may hold personal data.
     throw new NonRetriableError(
-      `Cannot deduplicate message '${ctx.messageId}': its idempotency key contains 'undefined' ` +
-        "or '[object …]', and another message was handled under the same key. Check that the " +
-        `option 'key' reads the right fields. If a part is optional, add ?? "" to it`,
+      `Cannot deduplicate message '${ctx.messageId}': its idempotency key contains ${finding} ` +
+        "was handled under the same key. Check that the option 'key' reads the right fields. " +
+        `If a part is optional, add ?? "" to it`,
     );
   }
   throw new NonRetriableError(

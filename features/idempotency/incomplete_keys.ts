@@ -1,6 +1,7 @@
 /**
  * Recognizes an _incomplete_ idempotency key: one whose template printed a missing field or an
- * object, as in `order:undefined`. `identity.ts` decides what such a key counts for.
+ * object, as in `order:undefined`, or an empty value, as in `order:null`. `identity.ts` decides
+ * what such a key counts for.
  *
  * The same words can be part of a sentence in the payload, such as an error's message. They then
  * say nothing about the template, and the key is complete. A string without spaces is not excused,
@@ -13,17 +14,28 @@ import { orUndefined } from "../../core/thrown.ts";
 
 /** What a template makes of a missing field, and of an object. */
 const MISSING_PART = /undefined|\[object /;
-/** Any white space but that inside `[object Object]`. */
-const SPACE_BETWEEN_WORDS = /(?<!\[object)\s/;
+/** What it makes of an empty value. Only whole words count, and `_` separates words. */
+const EMPTY_PART = /(?<![\p{L}\p{N}])(?:null|NaN|Invalid Date)(?![\p{L}\p{N}])/u;
+/** Any white space but that inside `[object Object]` and `Invalid Date`. */
+const SPACE_BETWEEN_WORDS = /(?<!\[object|Invalid(?= Date))\s/;
 
-export function isIncompleteKey(key: string, data: unknown): boolean {
-  return MISSING_PART.test(key) && MISSING_PART.test(withoutPayloadText(key, data));
+/** The kind of part that makes a key incomplete. */
+export type Gap = "missing" | "empty";
+
+/** Returns undefined for a complete key. A missing part takes precedence over an empty one. */
+export function findGap(key: string, data: unknown): Gap | undefined {
+  if (shows(MISSING_PART, key, data)) return "missing";
+  return shows(EMPTY_PART, key, data) ? "empty" : undefined;
 }
 
-/** Removes the payload's sentences that contain a suspicious word, also in their JSON form. */
-function withoutPayloadText(key: string, data: unknown): string {
+function shows(part: RegExp, key: string, data: unknown): boolean {
+  return part.test(key) && part.test(withoutPayloadText(part, key, data));
+}
+
+/** Removes the payload's sentences that contain `part`, also in their JSON form. */
+function withoutPayloadText(part: RegExp, key: string, data: unknown): string {
   const texts = stringsIn(data)
-    .filter((text) => MISSING_PART.test(text) && SPACE_BETWEEN_WORDS.test(text))
+    .filter((text) => part.test(text) && SPACE_BETWEEN_WORDS.test(text))
     .flatMap((text) => [text, JSON.stringify(text).slice(1, -1)]);
   // One string may contain another, so remove the longest first.
   const longestFirst = [...new Set(texts)].sort((a, b) => b.length - a.length);

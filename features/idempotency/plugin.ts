@@ -32,8 +32,8 @@ export const CLAIMING_STORE_METHODS: readonly string[] = [
  * Give each service its own store, or say what a duplicate is with the option `key`.
  *
  * If a worker dies before the id is stored, the message runs again. {@linkcode withTransaction}
- * makes that safe for writes to a database. A handler that returns has succeeded, even after
- * `ctx.signal` has aborted, so throw when the signal aborts.
+ * makes that safe for writes to a database. If a handler reads `ctx.signal` and returns after the
+ * abort, it may have stopped early. Its retry is then dead-lettered, and a redrive runs it again.
  *
  * While a duplicate is running or the store is down, a message waits without using an attempt. Each
  * version of a cancelable message runs once, and a message without a usable id always runs.

@@ -9,7 +9,12 @@
 
 import { BabelQueueError, NonRetriableError } from "../../core/errors.ts";
 import type { JsonObject } from "../../core/envelope.ts";
-import { deliveryOf, type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
+import {
+  deliveryOf,
+  type HandlerContext,
+  isWorkerContext,
+  signalOf,
+} from "../../runtime/api/context.ts";
 import { isInstruction } from "../../runtime/delivery/outage.ts";
 import type { SqlTransaction } from "../../internal/sql/executor.ts";
 import { isReadOnly } from "../../internal/util/sql_errors.ts";
@@ -174,7 +179,7 @@ async function runInTransaction<Client>(
     claim.extendBeside = (leaseMs) => store.extend(claim.id, claim.token, leaseMs, true);
     await claim.extending;
   }
-  const { signal } = ctx;
+  const signal = signalOf(ctx);
   // The latest try's transaction. Undefined before the first try, or if the try could not begin.
   let lastTx: SqlTransaction<Client> | undefined;
   const tryOnce = async (): Promise<void> => {

@@ -7,19 +7,9 @@
 
 import { codeOf } from "../../core/thrown.ts";
 import { type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
-import type { WarningCode } from "../../runtime/api/events.ts";
 
 /** The handler runs that have already warned. Each warns once, even if it uses several stores. */
 const warnedRuns: WeakSet<object> = new WeakSet();
-
-/** Warns that a handler returned normally after its signal had aborted. */
-export function warnOfIgnoredAbort(ctx: HandlerContext): void {
-  const message = `Message '${ctx.messageId}' was marked as handled because its handler returned ` +
-    "normally after ctx.signal aborted. Any work that the handler skipped will not be retried. " +
-    "To make an aborted attempt fail instead, call ctx.signal.throwIfAborted() where the handler " +
-    "stops early or catches errors";
-  warnOncePerRun(ctx, "abortIgnored", message);
-}
 
 /** Warns that a run was aborted after its transaction had written the plugin's mark. */
 export function warnOfFailureAfterMark(ctx: HandlerContext): void {
@@ -27,14 +17,10 @@ export function warnOfFailureAfterMark(ctx: HandlerContext): void {
     "handled. The 'idempotent' plugin uses the same mark, so unfinished work after the " +
     "transaction will not be retried. To have such work retried, give the plugin its own store, " +
     "with a different 'table' than the store of 'withTransaction'";
-  warnOncePerRun(ctx, "workAfterMark", message);
-}
-
-function warnOncePerRun(ctx: HandlerContext, code: WarningCode, message: string): void {
   if (!isWorkerContext(ctx)) return;
   const run = ctx["~run"];
   // `run.reason` is why the run was aborted. A cancelled job is meant to skip its work.
   if (warnedRuns.has(run) || (run.reason && codeOf(run.reason) === "job_cancelled")) return;
   warnedRuns.add(run);
-  ctx.emit({ level: "warn", type: "warning", code, message });
+  ctx.emit({ level: "warn", type: "warning", code: "workAfterMark", message });
 }

@@ -94,7 +94,7 @@ export interface HandlerContext {
    * first request to stop does not abort it, so that the handler can finish.
    *
    * Throw when it aborts: call `signal.throwIfAborted()` between steps, and after catching errors.
-   * `idempotent` treats a return as success, so the work that was skipped would not run again.
+   * If a handler reads it and returns after the abort, `idempotent` dead-letters the retry.
    */
   readonly signal: AbortSignal;
   /**
@@ -200,6 +200,7 @@ export interface ContextParts {
    */
   readonly run: {
     readonly reason: Error | undefined;
+    readonly isCancelled: boolean;
     signal(): AbortSignal;
     race<T>(work: Promise<T>): Promise<T>;
     cancel(reason: Error): void;
@@ -210,6 +211,7 @@ export interface ContextParts {
     wasSkippedByMark: boolean;
     isListingParts: boolean;
     hasSharedKey: boolean;
+    wasSignalRead: boolean;
     unfinishedTransactions: number;
     readonly permits?: { holdDuring(call: unknown): void } | undefined;
     outermostMiddleware: object | undefined;
@@ -280,6 +282,7 @@ export class MessageContext implements HandlerContext {
     return isReplay(this.#parts.headers);
   }
   get signal(): AbortSignal {
+    this.#parts.run.wasSignalRead = true;
     return this.#parts.run.signal();
   }
   get envelope(): Envelope {
@@ -489,6 +492,11 @@ export class MessageContext implements HandlerContext {
  */
 export function isWorkerContext(ctx: HandlerContext): ctx is MessageContext {
   return "~run" in ctx;
+}
+
+/** Returns `ctx.signal` for the library's own use, which must not count as the handler's read. */
+export function signalOf(ctx: HandlerContext): AbortSignal {
+  return isWorkerContext(ctx) ? ctx["~run"].signal() : ctx.signal;
 }
 
 /** Returns the transport's delivery, or undefined if no worker created `ctx`. */

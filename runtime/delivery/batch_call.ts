@@ -266,7 +266,7 @@ export class BatchCall {
       if (failure === undefined) result.resolve();
       else result.reject(failure.error);
     });
-    await firstOf(handlerCall, ctx.signal, () => {});
+    await firstOf(handlerCall, ctx["~run"].signal(), () => {});
     return failure;
   }
 
@@ -305,6 +305,7 @@ export class BatchCall {
       this.#reservations?.called(arrivals.map(({ member }) => member));
       const call = this.#route.handler(items, {
         get signal(): AbortSignal {
+          // The handler's read of this signal counts as a read of each member's.
           return batchSignal ??= whenAllAborted(arrivals.map(({ ctx }) => ctx.signal));
         },
       });
@@ -358,7 +359,7 @@ function hasTimedOut({ ctx }: Arrival): boolean {
 async function withFreshData(arrival: Arrival, reread: Reread): Promise<Arrival> {
   const { ctx } = arrival;
   const { payload, data } = await reread();
-  ctx.signal.throwIfAborted();
+  ctx["~run"].signal().throwIfAborted();
   MessageContext.replaceData(ctx, payload);
   return { ...arrival, data };
 }

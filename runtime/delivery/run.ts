@@ -69,6 +69,8 @@ export class Run {
   isListingParts = false;
   /** True if `idempotent` treats messages with other ids as duplicates of this one. */
   hasSharedKey = false;
+  /** True once user code has read `ctx.signal`, and so may return early after an abort. */
+  wasSignalRead = false;
   /** How many calls of `withTransaction` are in progress, or have failed after an abort. */
   unfinishedTransactions = 0;
   /** True if this run counts towards a rate limit. */
@@ -101,7 +103,10 @@ export class Run {
     this.startedAtMs = previousRun?.startedAtMs ?? 0;
   }
 
-  /** Returns the handler's signal. It is created lazily, since it is costly and rarely used. */
+  /**
+   * Returns the handler's signal, without setting `wasSignalRead`. The library uses this, and never
+   * `ctx.signal`. The signal is created lazily, since it is costly and rarely used.
+   */
   signal(): AbortSignal {
     if (this.#controller === undefined) {
       this.#controller = new AbortController();

@@ -1,7 +1,7 @@
 /**
- * Tests the warning `abortIgnored` (`features/idempotency/warnings.ts` and
- * `features/jobs/job_worker.ts`). When a handler's signal aborts, either its work is done
- * eventually, or a warning names the message.
+ * Tests handlers whose signal aborts (`features/idempotency/doubtful_marks.ts` and
+ * `features/jobs/handler_calls.ts`). Either the work is done eventually, or the message is a dead
+ * letter, or the warning `abortIgnored` names the job.
  *
  * A _habit_ is a common way to write a handler. Each habit sends three mails per message, and the
  * signal aborts while the second mail is being sent.
@@ -187,12 +187,13 @@ function assertNoSilentLoss(habit: Habit, scenario: Scenario): Promise<void> {
     if (force.signal.aborted) void running.then(() => bq.run());
     await clock.advance(10_000);
 
-    // Skipped work counts as done if a job reports progress for it, or if `idempotent()` records
-    // the message as handled.
+    // Skipped work counts as done if a job reports progress for it.
     const warnings = seen.of("warning").filter(({ code }) => code === "abortIgnored");
-    const mayLoseWork = scenario.kind === "job"
-      ? habit.reportsProgressAfterAbort
-      : habit.returnsAfterAbort && scenario.isIdempotent;
+    const mayLoseWork = scenario.kind === "job" && habit.reportsProgressAfterAbort;
+    // Every handler here reads its signal, so `idempotent()` cannot trust a return after the abort.
+    const isInDoubt = scenario.kind !== "job" && scenario.isIdempotent && habit.returnsAfterAbort;
+    assert.equal(seen.of("deadLettered").length, isInDoubt ? ids.length : 0);
+    if (isInDoubt) return assert.deepEqual(warnings, []);
     for (const id of ids) {
       const warningsForId = warnings.filter(({ message }) => message.includes(`'${id}'`));
       assert.equal(
@@ -210,7 +211,7 @@ function assertNoSilentLoss(habit: Habit, scenario: Scenario): Promise<void> {
 for (const habit of HABITS) {
   for (const scenario of SCENARIOS) {
     const subject = `${scenario.isIdempotent ? "an idempotent" : "a"} ${scenario.kind} handler`;
-    test(`after a ${scenario.abort}, ${subject} that ${habit.name} loses no work without a warning`, () =>
+    test(`after a ${scenario.abort}, ${subject} that ${habit.name} loses no work silently`, () =>
       assertNoSilentLoss(habit, scenario));
   }
 }

@@ -80,12 +80,10 @@ function withKey(key: Key, check: (deliver: Deliver) => Promise<void>): Promise<
   return withWorker((bq, handler) => bq.use(plugin).handle(URN, handler), check);
 }
 
-test("a key that prints an object is incomplete, and one that prints null is not", () =>
+test("a key that prints an object is incomplete", () =>
   withKey(orderKey, async (deliver) => {
     assert.equal(await deliver("a", { orderId: { id: 1 } }), "ran");
     assert.equal(await deliver("b", { orderId: { id: 2 } }), "dead");
-    assert.equal(await deliver("c", { orderId: null }), "ran");
-    assert.equal(await deliver("d", { orderId: null }), "skipped");
   }));
 
 test("under an incomplete key, messages without an id are told apart by their data", () =>
@@ -147,5 +145,26 @@ for (
     withKey(key, async (deliver) => {
       assert.equal(await deliver("a", data), "ran");
       assert.equal(await deliver("b", data), repeat);
+    }));
+}
+
+for (
+  const { text, other } of [
+    { text: null, other: "dead" },
+    { text: "NaN", other: "dead" },
+    { text: "Invalid Date", other: "dead" },
+    { text: "north_null", other: "dead" },
+    { text: "day:Invalid Date", other: "dead" },
+    { text: "annulled", other: "skipped" },
+    { text: "q7NaNx", other: "skipped" },
+    { text: "Cannot read properties of null", other: "skipped" },
+    { text: "Got an Invalid Date", other: "skipped" },
+  ]
+) {
+  test(`under the key 'alert:${text}', an equal payload is skipped, and another is ${other}`, () =>
+    withKey(textKey, async (deliver) => {
+      assert.equal(await deliver("a", { text, order: { id: 1, shop: 2 } }), "ran");
+      assert.equal(await deliver("b", { order: { shop: 2, id: 1 }, text }), "skipped");
+      assert.equal(await deliver("c", { text, order: { id: 3, shop: 2 } }), other);
     }));
 }

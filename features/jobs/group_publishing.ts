@@ -117,7 +117,12 @@ export class GroupPublisher {
         ? this.#buildParentWrite(prepared, group, parts, deadlineMs, existingJob)
         : undefined;
       const { expiresAtMs } = parentWrite?.record ?? existingJob.record!;
-      const partWrites = parts.map((part) => this.#parts.buildWrite(part, id, expiresAtMs));
+      // Parts that a repeat adds are younger than their parent's deadline, so they need its time.
+      const renewedAtMs = parentWrite ? undefined : lastRenewalOf(existingJob.record!);
+      const partWrites = parts.map((part) => {
+        const { record, timers } = this.#parts.buildWrite(part, id, expiresAtMs);
+        return { record: { ...record, renewedAtMs }, timers };
+      });
       options.signal?.throwIfAborted();
       if (parentWrite) {
         const written = await records.replace(id, existingJob, parentWrite).catch(throwWriteError);
@@ -171,4 +176,9 @@ export class GroupPublisher {
     const body = entry ? decodeTimer(entry.data).message.body : prepared.body;
     return projectionOf(body, !entry)?.traceId ?? uuid();
   }
+}
+
+/** Returns when a parent was last renewed, or else about when it was published. */
+function lastRenewalOf({ renewedAtMs, group, updatedAtMs }: JobRecord): number {
+  return renewedAtMs ?? Math.min(group!.notBeforeMs, updatedAtMs);
 }

@@ -3,7 +3,7 @@
  * store, and the field `group` of the parent's record tracks the parts.
  *
  * 1. The parent's message is stored as a _timer_, which workers _release_ (send to the broker) when
- *    it is due. At first it is due at the deadline for the parts.
+ *    it is due. At first it is due at the deadline for the parts, which `renewals.ts` moves.
  * 2. A part that ends sets its bit in `group.bits`, so a part that is delivered twice counts once.
  * 3. The write that sets the last bit also brings the timer forward. The parent then runs, if
  *    `part_check.ts` finds that its parts are done.
@@ -28,18 +28,14 @@ import {
   type Group,
   isFinal,
   type JobRecord,
-  type Retention,
   statusOf,
   UNFINISHED_RETENTION_MS,
 } from "./record_format.ts";
-import type { TimerVersion } from "../companion/store/store.ts";
 import type { Edit, Records, VersionedRecord, Write } from "./record_store.ts";
 import type { JobState, JobStatus } from "./types.ts";
 
 /** The id of a part is a UUID whose last hexadecimal digits are its index. */
 const PART_INDEX_DIGITS = 6;
-/** Maximum number of records whose expiry is changed per store call. */
-const EXPIRY_BATCH_SIZE = 500;
 /** `isMissingParts` gives up when no further part has appeared for this long. */
 const PARTS_GRACE_MS = 3_000;
 const PARTS_POLL_MS = 100;
@@ -61,6 +57,14 @@ export function initialDeadline(
   if (deadlineMs === undefined) return Math.max(...partDueTimes) + DEFAULT_DEADLINE_MS;
   const firstDueAtMs = Math.min(...partDueTimes);
   return (nowMs + deadlineMs <= firstDueAtMs ? firstDueAtMs : nowMs) + deadlineMs;
+}
+
+/** Returns when a parent that has already run stops waiting, if it waits for its parts again. */
+export function repeatedDeadline({ group, renewedAtMs = 0 }: JobRecord, nowMs: number): number {
+  const { deadlineMs } = group!;
+  if (deadlineMs !== undefined) return nowMs + deadlineMs;
+  // After a long delay, the tree is renewed ahead of time, and no activity before then moves this.
+  return Math.max(nowMs, renewedAtMs) + DEFAULT_DEADLINE_MS;
 }
 
 export function newGroup(total: number): Omit<Group, "notBeforeMs"> {
@@ -135,7 +139,7 @@ type PartChange = readonly [id: string, state: JobState, receivedFrom?: string |
 /** The changes of one parent's parts that share a write. `stored` settles when that write does. */
 interface ChangeBatch {
   readonly changes: PartChange[];
-  readonly stored: Promise<void>;
+  readonly stored: Promise<JobRecord | undefined>;
 }
 
 /** Serializes this client's writes to the record of one parent. */
@@ -163,17 +167,18 @@ export class Groups {
    * accumulated. The benchmark `a group of 10,000 parts` measures this.
    *
    * @param receivedFrom The queue from which a worker received the part, if a worker has ended it.
+   * @returns The record that has the parent's id afterwards, if any.
    */
   recordPartChange(
     id: string,
     { parentId, state }: Pick<JobRecord, "parentId" | "state">,
     receivedFrom?: string,
-  ): Promise<void> {
-    if (parentId === undefined) return Promise.resolve();
+  ): Promise<JobRecord | undefined> {
+    if (parentId === undefined) return Promise.resolve(undefined);
     // On Cloudflare Workers (workerd), a write dies with the request that began it, so other
     // requests must not depend on it.
     if (isWorkerd()) {
-      return this.#storeChanges(parentId, [[id, state, receivedFrom]]).then(() => {});
+      return this.#storeChanges(parentId, [[id, state, receivedFrom]]).then(({ record }) => record);
     }
     // A store may choose a tenant's database by the async context, and a batch is written in the
     // context of its first part. So batch by seed: two tenants can use the same parent id, but
@@ -186,6 +191,7 @@ export class Groups {
       const stored = queue.tail.then(async () => {
         queue.nextBatch = undefined;
         queue.cachedParent = await this.#storeChanges(parentId, changes, queue.cachedParent);
+        return queue.cachedParent.record;
       });
       queue.nextBatch = { changes, stored };
       // Forget the queue after this write, unless another batch is waiting by then.
@@ -276,7 +282,7 @@ export class Groups {
 
   #readPartsWithoutBit(group: Group): Promise<Part[]> {
     const hasEnded = endedFlagsOf(group);
-    return this.#readRecords(partIdsOf(group).filter((_, index) => !hasEnded(index)));
+    return this.readRecords(partIdsOf(group).filter((_, index) => !hasEnded(index)));
   }
 
   /**
@@ -324,51 +330,11 @@ export class Groups {
     return statusesOf(await this.readParts(parent.group), parent);
   }
 
-  /**
-   * Makes the records of done and failed parts, at any depth, expire with their parent's record.
-   * The store keeps a record as a timer that is due at its expiry, so `postpone` sets the new time.
-   * A failed part instead gets `keepFailedMs`, if that ends later, and keeps its own parts.
-   */
-  async expireParts(
-    { group, expiresAtMs }: JobRecord,
-    { keepFailedMs = 0 }: Retention,
-  ): Promise<void> {
-    const records = this.#records;
-    const batchKey = {};
-    for (let groups = [group!]; groups.length > 0;) {
-      const parts = await this.#readRecords(groups.flatMap(partIdsOf));
-      const recordRefs: TimerVersion[] = [];
-      const keptParts: Promise<unknown>[] = [];
-      groups = [];
-      for (const part of parts) {
-        const { id, record, version } = part;
-        if (record === undefined || !isFinal(record.state)) continue;
-        const keptUntilMs = record.updatedAtMs + Math.ceil(keepFailedMs);
-        if (record.state === "failed" && keptUntilMs > expiresAtMs) {
-          const kept = { ...record, outlivesParent: true, expiresAtMs: keptUntilMs } as const;
-          keptParts.push(records.replace(id, part, { record: kept }, batchKey, true));
-          continue;
-        }
-        // A cancelled part's record must still stop its message.
-        if (record.state !== "cancelled") recordRefs.push(records.refOf(id, version!));
-        if (record.group) groups.push(record.group);
-      }
-      await Promise.all(keptParts);
-      while (recordRefs.length > 0) {
-        const batch = recordRefs.splice(0, EXPIRY_BATCH_SIZE);
-        await records.call(
-          "store jobs",
-          (store, signal) => store.postpone(batch, expiresAtMs, signal),
-        );
-      }
-    }
-  }
-
   readParts(group: Group | undefined): Promise<Part[]> {
-    return this.#readRecords(group ? partIdsOf(group) : []);
+    return this.readRecords(group ? partIdsOf(group) : []);
   }
 
-  #readRecords(ids: readonly string[]): Promise<Part[]> {
+  readRecords(ids: readonly string[]): Promise<Part[]> {
     // Reads with the same key may be batched into one call of the store.
     const batchKey = {};
     return Promise.all(ids.map(async (id) => ({ id, ...await this.#records.read(id, batchKey) })));
@@ -409,13 +375,10 @@ function setBit(bits: Uint8Array, index: number, isSet: boolean): number {
  * Returns the time until which a parent waits for a redriven part. If the parent has run, its
  * deadline may be long past, so it gets a full `deadlineMs` again.
  */
-function deadlineAfterRedrive(
-  { group, state, attempt, expiresAtMs }: JobRecord,
-  nowMs: number,
-): number {
-  // The record of a waiting parent expires `UNFINISHED_RETENTION_MS` after its original deadline.
-  const { deadlineMs = DEFAULT_DEADLINE_MS, deadlineAtMs = expiresAtMs - UNFINISHED_RETENTION_MS } =
-    group!;
+function deadlineAfterRedrive(parent: JobRecord, nowMs: number): number {
+  const { group, state, attempt, expiresAtMs } = parent;
+  // The record of a waiting parent expires `UNFINISHED_RETENTION_MS` after its deadline.
+  const { deadlineAtMs = expiresAtMs - UNFINISHED_RETENTION_MS } = group!;
   const hasRun = state === "failed" || attempt > 0;
-  return hasRun ? Math.max(deadlineAtMs, nowMs + deadlineMs) : deadlineAtMs;
+  return hasRun ? Math.max(deadlineAtMs, repeatedDeadline(parent, nowMs)) : deadlineAtMs;
 }

@@ -38,6 +38,7 @@ import type { Groups } from "./groups.ts";
 import { HandlerCalls, idInUseError, type JobRoute, tryStoreResult } from "./handler_calls.ts";
 import { JobRun, type RunChange } from "./job_run.ts";
 import type { PartBuilder } from "./new_parts.ts";
+import { PartExpiry } from "./part_expiry.ts";
 import {
   hasOutput,
   isFinal,
@@ -48,6 +49,7 @@ import {
 } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import { partsRunningError, waitForRedrivenParts } from "./redrive_wait.ts";
+import { Renewals } from "./renewals.ts";
 import { isNewJobAfterOldFailure, restartedRecord, restartIf } from "./restarting.ts";
 import { isForeignTo } from "./split_messages.ts";
 import { Splitter } from "./splitting.ts";
@@ -74,9 +76,14 @@ export class JobWorker {
   #hasLastReadFailed = false;
   readonly #retryingContexts: Set<object> = new Set();
   readonly #handlerCalls: HandlerCalls;
+  readonly #partExpiry: PartExpiry;
+  readonly #renewals: Renewals;
 
   constructor(records: Records, groups: Groups, parts: PartBuilder, retention: Retention) {
-    this.#handlerCalls = new HandlerCalls(records, groups, new Splitter(records, parts));
+    this.#partExpiry = new PartExpiry(records, groups, retention);
+    this.#renewals = new Renewals(records, groups, this.#partExpiry);
+    const splitter = new Splitter(records, parts, this.#renewals);
+    this.#handlerCalls = new HandlerCalls(records, groups, splitter);
     this.#records = records;
     this.#groups = groups;
     this.#retention = retention;
@@ -251,7 +258,11 @@ export class JobWorker {
       if (run.role === "duplicate" && !run.isCancelled) return;
       const change = run.isCancelled ? undefined : changeAfterError(error, ctx, run, retries);
       // A failed write must not change the outcome of the attempt.
-      if (change) await ctx.untimed(run.write(change)).catch(() => {});
+      if (change && needsWrite(change, run)) await ctx.untimed(run.write(change)).catch(() => {});
+      // A parent that only waits for its parts is not active, or it would never give up.
+      if (change?.delayMs !== undefined && !ctx["~run"].rerun) {
+        await awaitStore(ctx, this.#renewals.renew(ctx.messageId, run, change.delayMs));
+      }
       if (!run.isCancelled) throw error;
       await handling.catch(() => {});
       // The abort may have rolled back a transaction in user middleware, so discard the result,
@@ -290,7 +301,12 @@ export class JobWorker {
     if (mayChangeState || run.isResultMissing) await run.write(change);
     const record = run.storedJob.record!;
     if (isForeignTo(record, run)) return;
-    if (record.parentId !== undefined) await this.#groups.recordPartChange(id, record, ctx.queue);
+    let parent: JobRecord | undefined;
+    if (record.parentId !== undefined) {
+      // Renew first. Once this part is counted, its parent may finish and let the parts expire.
+      await this.#renewals.renew(id, run);
+      parent = await this.#groups.recordPartChange(id, record, ctx.queue);
+    }
     if (run.isCancelled) {
       // The cancel may have come too late, so record how far the job got.
       const outcome = run.hasStarted ? { attempt: ctx.attempt, ...run.handlerOutput } : undefined;
@@ -298,14 +314,20 @@ export class JobWorker {
         createdAtMs: run.createdAtMs,
         run: outcome,
       });
-    } else if (record.group && record.state === "done" && record.parentId === undefined) {
+    } else if (record.state === "done" && (record.group || record.parentId !== undefined)) {
       // This reaches nested parts too. If it fails, the parts merely expire later.
-      await this.#groups.expireParts(record, this.#retention).catch(() => {});
+      await this.#partExpiry.afterDone(id, record, parent).catch(() => {});
     }
   }
 }
 
-/** Returns the change to store after an attempt threw, or undefined if there is none. */
+/** Returns false for a deferral that leaves the record as good as it is. */
+function needsWrite({ state, delayMs = 0 }: RunChange, run: JobRun): boolean {
+  return state !== "waiting" || run.hasWritten || run.hasNewProgress ||
+    run.expiresSoonAfter(delayMs);
+}
+
+/** Returns the job's change after an attempt threw, or undefined if there is none. */
 function changeAfterError(
   error: unknown,
   ctx: MessageContext,
@@ -318,9 +340,7 @@ function changeAfterError(
   const code = codeOf(toDependencyError(error));
   // A deferral or an outage uses no attempt, so the job goes back to `waiting`.
   if (code === "deferred" || code === "dependency") {
-    const delayMs = requestedDelayMs(error, "deferred") ?? 0;
-    const needsWrite = run.hasWritten || run.hasNewProgress || run.expiresSoonAfter(delayMs);
-    return needsWrite ? { state: "waiting", delayMs } : undefined;
+    return { state: "waiting", delayMs: requestedDelayMs(error, "deferred") ?? 0 };
   }
   if (isFinalFailure(error, ctx.attempt, retries.maxAttempts)) {
     // `JobWorker.storeFailure` stores the final failure in a new run, so save this run's progress now.

@@ -111,6 +111,11 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly parentId?: string | undefined;
   /** For a failed part of a done parent: true if it is kept, and may be retried, without it. */
   readonly outlivesParent?: true;
+  /**
+   * For a parent or a part: the time of the activity for which its tree was last renewed, which may
+   * be the end of a delay. The default is the message's creation. See `renewals.ts`.
+   */
+  readonly renewedAtMs?: number | undefined;
 }
 
 /** What a handler's return leaves in the record. Neither field is set if it returned nothing. */

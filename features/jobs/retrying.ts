@@ -25,7 +25,7 @@ import { decodeUtf8Lossy } from "../../core/text.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { MAX_POSTPONED_MS, type Timer } from "../companion/timers/timer.ts";
 import { eraseReplacedParts } from "./erasing.ts";
-import { DEFAULT_DEADLINE_MS, type Groups, isPartOf } from "./groups.ts";
+import { type Groups, isPartOf, repeatedDeadline } from "./groups.ts";
 import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
 import type { Records, Write } from "./record_store.ts";
 import { isOwnedBy, seedOf } from "./split_messages.ts";
@@ -128,7 +128,7 @@ function buildRetryWrite(
     {} as Partial<JobRecord>;
   const nowMs = records.now();
   const hasUnfinishedParts = group !== undefined && group.ended < group.total;
-  const deadlineAtMs = nowMs + (hasUnfinishedParts ? group.deadlineMs ?? DEFAULT_DEADLINE_MS : 0);
+  const deadlineAtMs = hasUnfinishedParts ? repeatedDeadline(failedRecord!, nowMs) : nowMs;
   // When the last part ends, it brings the parent's timer forward and adds a field to `meta` in the
   // body. If the body does not allow that, send the parent now. The worker that receives the parent
   // then delays it until the parts have ended, or until `group.deadlineAtMs`.
@@ -157,6 +157,8 @@ function buildRetryWrite(
         notBeforeMs: nowMs,
         deadlineAtMs: sendsNow && hasUnfinishedParts ? deadlineAtMs : undefined,
       },
+    // This write may shorten the expiry, so the next activity must not take it for renewed.
+    renewedAtMs: keptFields.renewedAtMs && Math.min(keptFields.renewedAtMs, nowMs),
     updatedAtMs: nowMs,
     expiresAtMs: Math.max(minExpiresAtMs, Math.ceil(deadlineAtMs) + UNFINISHED_RETENTION_MS),
   };

@@ -19,7 +19,7 @@ import type { MessageContext } from "../../runtime/api/context.ts";
 import { isFullError } from "../../transports/kit/rules.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { precedesCancel } from "./cancelling.ts";
-import { initialDeadline, newGroup, partIdsOf } from "./groups.ts";
+import { DEFAULT_DEADLINE_MS, initialDeadline, newGroup, partIdsOf } from "./groups.ts";
 import type { JobRun } from "./job_run.ts";
 import { computeDueTime, type PreparedMessage } from "./new_job.ts";
 import type { PartBuilder } from "./new_parts.ts";
@@ -33,9 +33,10 @@ import {
   withoutHandlerData,
 } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
+import type { Renewals } from "./renewals.ts";
 import { roleOf } from "./split_messages.ts";
 import { belongsToOtherStart } from "./starts.ts";
-import { throwStoreOutage } from "./store_waits.ts";
+import { awaitStore, throwStoreOutage } from "./store_waits.ts";
 import type { JobPart } from "./types.ts";
 
 const MAX_PARTS_MIB = 16;
@@ -46,19 +47,23 @@ const MAX_FAILED_WRITES = 3;
 
 /** Everything that a split stores, apart from the fields that the record keeps. */
 interface Split {
-  readonly fields: Pick<JobRecord, "timerId" | "expiresAtMs"> & { readonly group: Group };
+  readonly fields: Pick<JobRecord, "timerId" | "expiresAtMs" | "renewedAtMs"> & {
+    readonly group: Group;
+  };
   readonly entries: readonly StoredTimer[];
 }
 
 export class Splitter {
   readonly #records: Records;
   readonly #parts: PartBuilder;
+  readonly #renewals: Renewals;
   /** Resolves when every large split that has begun so far has ended. */
   #lastLargeSplit: Promise<unknown> = Promise.resolve();
 
-  constructor(records: Records, parts: PartBuilder) {
+  constructor(records: Records, parts: PartBuilder, renewals: Renewals) {
     this.#records = records;
     this.#parts = parts;
+    this.#renewals = renewals;
   }
 
   /**
@@ -153,10 +158,15 @@ export class Splitter {
     );
     const nowMs = records.now();
     const dueTimes = prepared.map((part) => computeDueTime(records, part));
+    const delayMs = Math.max(...dueTimes) - nowMs;
+    const renewedAtMs = await awaitStore(ctx, this.#renewals.renew(ctx.messageId, run, delayMs));
     const timer = records.link.writer.timerOf(
       ctx.queue,
       copyAsParent(ctx, emptyGroup.seed, records.link),
-      initialDeadline(dueTimes, undefined, nowMs),
+      Math.max(
+        initialDeadline(dueTimes, undefined, nowMs),
+        (renewedAtMs ?? 0) + DEFAULT_DEADLINE_MS,
+      ),
       { isNew: true },
     );
     // If this job is a part itself, its own parent still needs its record.
@@ -166,11 +176,12 @@ export class Splitter {
     );
     const partEntries = prepared.flatMap((part) => {
       const { record, timers } = this.#parts.buildWrite(part, ctx.messageId, expiresAtMs);
-      return [records.entryOf(part.id, record), ...timers];
+      return [records.entryOf(part.id, { ...record, renewedAtMs }), ...timers];
     });
     const splitFrom = { consumer: run.consumer, createdAtMs: run.createdAtMs ?? null };
     const group = { ...emptyGroup, notBeforeMs: nowMs, splitFrom };
-    return { fields: { timerId: timer.id, expiresAtMs, group }, entries: [timer, ...partEntries] };
+    const fields = { timerId: timer.id, expiresAtMs, renewedAtMs, group };
+    return { fields, entries: [timer, ...partEntries] };
   }
 
   /** Writes the split, and returns the job's record as it is afterwards. */
@@ -207,6 +218,8 @@ export class Splitter {
       urn: ctx.urn,
       updatedAtMs: this.#records.now(),
       ...split.fields,
+      // A renewal may have extended a part's record since the split was prepared.
+      expiresAtMs: Math.max(split.fields.expiresAtMs, record?.parentId ? record.expiresAtMs : 0),
     };
   }
 }

@@ -164,7 +164,8 @@ export interface JobPublishOptions extends Omit<PublishOptions, "cancelable"> {
   /**
    * How long a job with `after` waits for unfinished parts before it runs anyway, in milliseconds. It
    * counts from the publish, or from the first part's due time if no part would be due by then.
-   * Without it, the job fails if a part is unfinished seven days after the last part's due time.
+   * It never moves. Without it, the job fails six to seven days after the last activity among its
+   * parts. Set it if other jobs can hold up all the parts for longer.
    *
    * @default {undefined}
    */

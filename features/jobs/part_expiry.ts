@@ -1,0 +1,126 @@
+/**
+ * Makes the records of _parts_ expire with the _top_: the job above them that is no part itself.
+ * Until the top is done, they are kept for its sake; see `renewals.ts`.
+ *
+ * An expiry is stored twice: in the record, which readers trust, and as the due time of the store's
+ * entry, which sweeps trust. To shorten it, moving the due time is enough, and sends no result to
+ * the store again. To lengthen it, the record must be rewritten.
+ *
+ * @module
+ */
+
+import type { TimerVersion } from "../companion/store/store.ts";
+import { type Groups, type Part, partIdsIn } from "./groups.ts";
+import { DEFAULT_KEEP_MS, isFinal, type JobRecord, type Retention } from "./record_format.ts";
+import type { Edit, Records } from "./record_store.ts";
+
+/** Maximum number of records whose due time is changed per store call. */
+const EXPIRY_BATCH_SIZE = 500;
+
+export class PartExpiry {
+  readonly #records: Records;
+  readonly #groups: Groups;
+  readonly #retention: Retention;
+
+  constructor(records: Records, groups: Groups, retention: Retention) {
+    this.#records = records;
+    this.#groups = groups;
+    this.#retention = retention;
+  }
+
+  /**
+   * Sets the expiries that follow from a job being done. A top's finished parts expire with it. So
+   * does a _late_ part, which is done after its top. Any other job costs no store call.
+   *
+   * @param parent For a part, its parent's record as read after the part was done, if there is one.
+   */
+  async afterDone(id: string, record: JobRecord, parent: JobRecord | undefined): Promise<void> {
+    if (record.parentId === undefined) {
+      return await this.#expireTrees(partIdsIn(record), record.expiresAtMs);
+    }
+    const expiresAtMs = await this.#findExpiryOfLatePart(id, record, parent);
+    if (expiresAtMs === undefined) return;
+    await this.#expireTrees([id], expiresAtMs);
+    // Counting this part has rewritten its parent's entry, which undid an earlier due time.
+    if (listsPart(parent, id) && parent.parentId !== undefined) {
+      await this.#expire(await this.#groups.readRecords([record.parentId]), expiresAtMs);
+    }
+  }
+
+  /** Returns undefined if a job above the part may still read it. */
+  async #findExpiryOfLatePart(
+    id: string,
+    { parentId, updatedAtMs }: JobRecord,
+    parent: JobRecord | undefined,
+  ): Promise<number | undefined> {
+    while (listsPart(parent, id)) {
+      const { state, outlivesParent, expiresAtMs } = parent;
+      if (parent.parentId === undefined) return state === "done" ? expiresAtMs : undefined;
+      if (!isFinal(state) || (state === "failed" && outlivesParent)) return undefined;
+      [id, parentId] = [parentId!, parent.parentId];
+      parent = (await this.#records.read(parentId)).record;
+    }
+    // The top has expired or was restarted, so the part is kept like a job of its own.
+    return updatedAtMs + Math.ceil(this.#retention.keepMs ?? DEFAULT_KEEP_MS);
+  }
+
+  /**
+   * Sets the expiry of the finished parts among `ids`, and of theirs, to any depth. A failed part
+   * instead gets `keepFailedMs`, if that ends later, and keeps its own parts.
+   */
+  async #expireTrees(ids: readonly string[], expiresAtMs: number): Promise<void> {
+    const keepFailedMs = Math.ceil(this.#retention.keepFailedMs ?? 0);
+    const batchKey = {};
+    while (ids.length > 0) {
+      const expiringParts: Part[] = [];
+      const keptParts: Promise<unknown>[] = [];
+      for (const part of await this.#groups.readRecords(ids)) {
+        const { id, record } = part;
+        if (record === undefined || !isFinal(record.state)) continue;
+        const keptUntilMs = record.updatedAtMs + keepFailedMs;
+        if (record.state === "failed" && keptUntilMs > expiresAtMs) {
+          const kept = { ...record, outlivesParent: true, expiresAtMs: keptUntilMs } as const;
+          keptParts.push(this.#records.replace(id, part, { record: kept }, batchKey, true));
+        } else expiringParts.push(part);
+      }
+      await Promise.all(keptParts);
+      await this.#expire(expiringParts, expiresAtMs);
+      ids = expiringParts.flatMap(({ record }) => partIdsIn(record));
+    }
+  }
+
+  /** Sets the expiry of the finished parts in a list. */
+  async #expire(parts: readonly Part[], expiresAtMs: number): Promise<void> {
+    const records = this.#records;
+    const batchKey = {};
+    const lengthen: Edit = (record) =>
+      record && record.expiresAtMs < expiresAtMs
+        ? { record: { ...record, expiresAtMs } }
+        : undefined;
+    const rewrites: Promise<unknown>[] = [];
+    const recordRefs: TimerVersion[] = [];
+    for (const part of parts) {
+      const { id, record, version } = part;
+      if (record === undefined || !isFinal(record.state)) continue;
+      if (record.expiresAtMs < expiresAtMs) {
+        rewrites.push(records.change(id, lengthen, part, batchKey));
+      } else if (record.state !== "cancelled") {
+        // A cancelled part's record is never shortened, because it must still stop its message.
+        recordRefs.push(records.refOf(id, version!));
+      }
+    }
+    await Promise.all(rewrites);
+    while (recordRefs.length > 0) {
+      const batch = recordRefs.splice(0, EXPIRY_BATCH_SIZE);
+      await records.call(
+        "store jobs",
+        (store, signal) => store.postpone(batch, expiresAtMs, signal),
+      );
+    }
+  }
+}
+
+/** Returns false if the parent has expired, or its id has been restarted. */
+function listsPart(parent: JobRecord | undefined, id: string): parent is JobRecord {
+  return parent?.group !== undefined && id.startsWith(parent.group.seed);
+}

@@ -16,7 +16,6 @@ import { BabelQueue, BabelQueueError, memory, PublishUncertainError } from "../.
 import { InMemoryOutboxStore, OutboxRelay } from "../../outbox/mod.ts";
 import type { PublishOutcome } from "../../transports/kit/mod.ts";
 import { text } from "../fixtures/bytes.ts";
-import { autocommit } from "../fixtures/databases.ts";
 import { test } from "../fixtures/harness.ts";
 import { FAST_RELAY, runRelayUntil, withOutbox } from "./fixture.ts";
 
@@ -77,12 +76,12 @@ for (const [verb, outcome] of Object.entries(OUTCOMES)) {
 withOutbox(
   "publishes the small rows of a batch that starts with five refused larger rows",
   () => "confirmed",
-  async ({ db, bq, store, published }) => {
+  async ({ bq, store, client, published }) => {
     // After two failed resends, the relay tries the smallest row before it blames the queue.
     failRequestsContaining(bq, range(5), OUTCOMES.refuses);
     for (const n of range(7)) {
       const padding = "x".repeat(n < 5 ? 9 : n);
-      await store.save(`{"data":{"n":${n},"text":"${padding}"}}`, "orders", {}, autocommit(db));
+      await store.save(`{"data":{"n":${n},"text":"${padding}"}}`, "orders", {}, client);
     }
     assert.equal((await new OutboxRelay(bq, store).flush()).failed, 5);
     assert.deepEqual(await published(), [5, 6]);
@@ -134,9 +133,9 @@ for (const method of ["drain", "run"] as const) {
   withOutbox(
     `finds a row that follows more blocked rows than one claim reads, in ${method}()`,
     () => "confirmed",
-    async ({ db, bq, store, write, published }) => {
+    async ({ bq, store, client, write, published }) => {
       // The invalid row will be parked, and blocks the 55,000 later rows of its key.
-      await store.save("no JSON", "orders", { key: "a" }, autocommit(db));
+      await store.save("no JSON", "orders", { key: "a" }, client);
       (client as { exec(sql: string): void }).exec(
         "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r WHERE n < 55000) " +
           `INSERT INTO ${store.table} (queue, body, message_key) SELECT 'orders', '{}', 'a' FROM r`,

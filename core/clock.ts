@@ -112,8 +112,7 @@ function yieldViaMessagePort(): Promise<void> {
   if (typeof MessageChannel === "undefined") return waitForTimer(0);
   const { port1, port2 } = new MessageChannel();
   return new Promise((resolve) => {
-    // Node 22's type definitions do not declare `onmessage`.
-    Object(port1).onmessage = (): void => {
+    port1.onmessage = (): void => {
       port1.close();
       port2.close();
       resolve();

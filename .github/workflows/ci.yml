@@ -19,7 +19,7 @@ jobs:
     runs-on: ubuntu-latest
     # The checks install servers from Debian's packages, as root, and from conda-forge.
     container:
-      image: node:22-bookworm
+      image: node:26-bookworm
       options: --init
     # The long run takes over three hours on two cores. Six hours is the limit of a hosted runner.
     timeout-minutes: 360
@@ -30,15 +30,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: Install pip
-        run: |
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          apt-get update
-          apt-get install --yes --no-install-recommends python3-pip python3-venv
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
+      - uses: ./.github/actions/toolchain
       - run: bash .ci/run
         timeout-minutes: 60
       - name: The long run
@@ -71,7 +63,7 @@ jobs:
           - nestjs
     runs-on: ubuntu-latest
     container:
-      image: node:22-bookworm
+      image: node:26-bookworm
       options: --init
     timeout-minutes: 90
     env:
@@ -81,15 +73,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: Install pip
-        run: |
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          apt-get update
-          apt-get install --yes --no-install-recommends python3-pip python3-venv
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
+      - uses: ./.github/actions/toolchain
       - run: npm ci --no-audit --no-fund
       - name: Take the newest version in each range
         run: |

@@ -28,7 +28,7 @@ jobs:
           deno-version: v2.9.x
       - uses: actions/setup-node@v4
         with:
-          node-version: 22
+          node-version: 26
       - id: pages
         uses: actions/configure-pages@v5
       - run: deno task site

@@ -23,13 +23,13 @@ export function atDistance(
   port: number,
   roundTripMs: number = DISTANCE_MS,
 ): Promise<Listener> {
-  const node = platformPath("node22");
+  const node = platformPath("node");
   if (node === null) {
-    throw new Error("Cannot start the proxy: it needs Node 22.18 or newer, and 'npm ci'");
+    throw new Error("Cannot start the proxy: it needs Node 26 or newer, and 'npm ci'");
   }
   const programPath = fileURLToPath(new URL("./distance_program.ts", import.meta.url));
   return startListener(
     node,
-    ["--experimental-strip-types", "--no-warnings", programPath, String(port), String(roundTripMs)],
+    [programPath, String(port), String(roundTripMs)],
   );
 }

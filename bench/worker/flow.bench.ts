@@ -36,7 +36,7 @@ async function recordStartTimes(client: "redis" | "postgres", url: string): Prom
   const queue = tableName();
   const store = { client, url, table: queue };
   const plan = { redisUrl: broker.url, queue, urn: URN, store, ...RATE_LIMIT, workers: 4 };
-  const runtime = platform === "node" ? "node24" : platform as "deno" | "bun";
+  const runtime = platform as "deno" | "bun" | "node";
   const workerReports = await runLimitedWorkers(runtime, plan, RATE_LIMITED_MESSAGES);
   return workerReports.flatMap(({ starts }) => starts).sort((a, b) => a - b);
 }

@@ -115,8 +115,7 @@ export function programOn(platform: Platform): string[] {
       "--allow-net=127.0.0.1",
     ],
     bun: [],
-    node22: ["--disable-warning=ExperimentalWarning"],
-    node24: [],
+    node: [],
   }[platform];
   return [platformPath(platform)!, ...options, join(ROOT, "cli/bin.ts")];
 }

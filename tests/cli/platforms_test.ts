@@ -12,6 +12,6 @@ import { processTests } from "./processes.ts";
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 
-for (const platform of ["bun", "node22", "node24"] as const) {
+for (const platform of ["bun", "node"] as const) {
   processTests(platform, broker, ignore || absentPlatforms(platform));
 }

@@ -67,12 +67,12 @@ test("--help imports neither a broker client nor the web server", async () => {
   const script = `
     import { registerHooks } from "node:module";
     registerHooks({ load: (url, context, next) => (console.error(url), next(url, context)) });`;
-  const [node, ...rest] = programOn("node24");
+  const [node, ...rest] = programOn("node");
   const hooked = [node!, "--import", `data:text/javascript,${encodeURIComponent(script)}`, ...rest];
   const { stderr } = assertExitCode(await new Running([...hooked, "--help"]).ended);
   assert.match(stderr, /commander/);
   assert.doesNotMatch(stderr, /transports\/(?!kit|memory)|hono|ioredis|log-update/);
-}, { ignore: absentPlatforms("node24") });
+}, { ignore: absentPlatforms("node") });
 
 test("on Bun, completion prints a script, and complete suggests a subcommand", async () => {
   const run = async (...args: string[]) =>

@@ -47,7 +47,7 @@ for (const [name, { ignore, start, calls }] of Object.entries(CLIENTS)) {
     async () => {
       const server = await start();
       const countCalls = async (mode: string): Promise<unknown> => {
-        const { code, stdout, stderr } = await child("node22", [PROGRAM, name, server.url, mode]);
+        const { code, stdout, stderr } = await child("node", [PROGRAM, name, server.url, mode]);
         assert.equal(code, 0, stderr);
         return JSON.parse(stdout);
       };

@@ -43,7 +43,7 @@ async function install(): Promise<void> {
   assert.equal(code, 0, output);
 }
 
-for (const platform of ["node22", "bun"] as const) {
+for (const platform of ["node", "bun"] as const) {
   for (const mode of ["plain", "traced"]) {
     test(`${platform}, ${mode}: Sentry gets each error with its own message's user`, async () => {
       installing ??= install();

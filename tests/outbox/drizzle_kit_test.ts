@@ -50,7 +50,7 @@ async function push(kind: "pg" | "sqlite", url: string, option: string): Promise
     `export default { dialect: "${dialect}", schema: "schema.ts", dbCredentials: { url: "${url}" }, ${setting}\n};`,
   );
   const args = ["node_modules/drizzle-kit/bin.cjs", "push"];
-  const { stdout, stderr } = await child("node22", args, { cwd: PROJECT, timeoutMs: 120_000 });
+  const { stdout, stderr } = await child("node", args, { cwd: PROJECT, timeoutMs: 120_000 });
   // drizzle-kit exits with 0 even after an error, so check its output.
   assert.match(stdout, /Changes applied/, stdout + stderr);
 }

@@ -21,12 +21,11 @@ const database = brokerOfFile(ignore, () => startSql("postgres"));
 const RUN_ARGS: Readonly<Record<Platform, readonly string[]>> = {
   deno: ["run", "-A"],
   bun: ["run"],
-  node22: [],
-  node24: [],
+  node: [],
 };
 
 for (const builder of ["kysely", "drizzle"]) {
-  for (const platform of testedPlatforms(["deno", "bun", "node22", "node24"])) {
+  for (const platform of testedPlatforms(["deno", "bun", "node"])) {
     test(
       `examples/postgres_outbox_${builder}.ts relays and handles its order on ${platform}`,
       async () => {

@@ -34,7 +34,7 @@ test("the recipe for Prisma refuses the client and accepts a transaction", async
 });
 
 for (const kind of ["postgres", "mysql", "mariadb", "sqlite"] as const) {
-  const ignore = absentPlatforms("node22") || (kind !== "sqlite" && await absentSql(kind));
+  const ignore = absentPlatforms("node") || (kind !== "sqlite" && await absentSql(kind));
   const server = kind === "sqlite" ? undefined : brokerOfFile(ignore, () => startSql(kind));
   for (const orm of Object.keys(ORMS)) {
     // Sequelize needs the package `sqlite3`, whose install downloads or compiles a binary.
@@ -45,7 +45,7 @@ for (const kind of ["postgres", "mysql", "mariadb", "sqlite"] as const) {
         mkdirSync(`${root}.out`, { recursive: true });
         const folder = mkdtempSync(`${root}.out/orm-`);
         try {
-          const { code, stdout, stderr } = await child("node22", [
+          const { code, stdout, stderr } = await child("node", [
             PROGRAM,
             orm,
             kind === "mariadb" ? "mysql" : kind,

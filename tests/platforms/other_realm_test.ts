@@ -19,7 +19,7 @@ test(
   "an encrypted job on Redis returns its result when the global Uint8Array is from another realm",
   async () => {
     const args = ["tests/platforms/programs/other_realm.ts", broker().url];
-    const { stdout, stderr } = await child("node24", args, { timeoutMs: 90_000 });
+    const { stdout, stderr } = await child("node", args, { timeoutMs: 90_000 });
     assert.equal(stdout, "sent to ada\n", stderr);
   },
   { ignore },

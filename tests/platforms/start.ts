@@ -13,7 +13,7 @@ import {
   requireOrSkip,
 } from "../fixtures/harness.ts";
 
-const ALL_PLATFORMS: readonly Platform[] = ["deno", "bun", "node22", "node24"];
+const ALL_PLATFORMS: readonly Platform[] = ["deno", "bun", "node"];
 
 /**
  * The platforms to test, in order. A run on Deno tests all of them, and a run on any other platform
@@ -26,8 +26,7 @@ export const PLATFORMS: readonly Platform[] = process.versions["deno"] !== undef
 const RUNTIME_ARGS: Readonly<Record<Platform, readonly string[]>> = {
   deno: ["run", "--no-prompt", "--allow-read", "--v8-flags=--expose-gc"],
   bun: ["run"],
-  node22: ["--disable-warning=ExperimentalWarning", "--expose-gc"],
-  node24: ["--expose-gc"],
+  node: ["--expose-gc"],
 };
 
 /** Options for {@linkcode runProgram}. */

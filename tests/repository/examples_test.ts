@@ -23,8 +23,7 @@ const examples = existsSync(folder)
 const RUN_ARGS: Readonly<Record<Platform, readonly string[]>> = {
   deno: ["run", "--no-prompt"],
   bun: ["run"],
-  node22: [],
-  node24: [],
+  node: [],
 };
 
 /** The Deno permissions of each example; the default is none. */
@@ -96,7 +95,7 @@ test("the tracing example prints one span tree, with the retry and the mail nest
 
 /** The commands that the README gives for its first program. */
 const HELLO_COMMANDS: readonly { readonly platform: Platform; readonly command: string }[] = [
-  { platform: "node22", command: "node hello.ts" },
+  { platform: "node", command: "node hello.ts" },
   { platform: "bun", command: "bun hello.ts" },
   { platform: "deno", command: "deno run hello.ts" },
 ];

@@ -33,7 +33,7 @@ import {
   withSite,
 } from "./recipe_harness.ts";
 
-const ignore = await absentRedis({ own: true }) || absentPlatforms("node22", "bun");
+const ignore = await absentRedis({ own: true }) || absentPlatforms("node", "bun");
 
 const SETUP = `
 import { BabelQueue } from "@bq/core";
@@ -203,7 +203,7 @@ test(
   { ignore },
 );
 
-for (const platform of testedPlatforms(["node22", "bun", "deno"])) {
+for (const platform of testedPlatforms(["node", "bun", "deno"])) {
   test(
     `the Hono recipe waits for a slow request until a second Ctrl-C, on ${platform}`,
     () =>

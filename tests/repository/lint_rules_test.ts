@@ -154,16 +154,6 @@ const VIOLATIONS = [
   {
     rule: "portable",
     path: "runtime/a.ts",
-    source: `export async function f(x: AsyncDisposable) { await using y = x; }`,
-  },
-  {
-    rule: "portable",
-    path: "core/a.ts",
-    source: `export const f = (x: Uint8Array) => x.toBase64();`,
-  },
-  {
-    rule: "portable",
-    path: "runtime/a.ts",
     source: `export const f = (x: AbortSignal) => AbortSignal.any([x]);`,
   },
   {

@@ -26,7 +26,7 @@ async function assertDrains(service: Service): Promise<void> {
 
 async function assertCompiles(args: readonly string[]): Promise<void> {
   const tsc = "node_modules/typescript/bin/tsc";
-  const { code, stdout } = await child("node22", [tsc, ...args], { timeoutMs: 180_000 });
+  const { code, stdout } = await child("node", [tsc, ...args], { timeoutMs: 180_000 });
   assert.equal(code, 0, stdout);
 }
 
@@ -57,7 +57,7 @@ function writeGuide(name: string): string {
 test(
   "tsc accepts the types of the example, and of the guide's modules and providers",
   () => assertCompiles(["-p", writeGuide("nestjs-guide")]),
-  { ignore: absentPlatforms("node22") },
+  { ignore: absentPlatforms("node") },
 );
 
 test("the guide's module publishes an order to Redis, and its worker ships it", async () => {
@@ -102,12 +102,12 @@ test(
       ...["--noEmit", "false", "--allowImportingTsExtensions", "false"],
     ]);
     await assertDrains({
-      platform: "node24",
+      platform: "node",
       args: ["--no-warnings", ".out/nestjs/main.js"],
       cwd: root,
     });
   },
-  { ignore: absentPlatforms("node22", "node24") },
+  { ignore: absentPlatforms("node") },
 );
 
 test("NestJS on Bun injects the client, and a SIGTERM drains the worker before providers close", () =>

@@ -1,6 +1,6 @@
 /**
  * Tests `examples/nextjs`: installs the library from a git URL, builds the app for production, and
- * uses it in Chromium. Run this file with `deno task test node22 -- <file>`.
+ * uses it in Chromium. Run this file with `deno task test node -- <file>`.
  *
  * @module
  * @level long

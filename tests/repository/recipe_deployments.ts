@@ -107,7 +107,7 @@ export const DEPLOYMENTS: readonly Deployment[] = [
     name: "transaction",
     code: `${CLIENT}${TRANSACTION_RECIPE}
       await processes.runWorker(bq, { services: [relay] }).finally(() => pool.end());`,
-    hosts: ["node22"],
+    hosts: ["node"],
     queues: ["default"],
     isExactlyOnce: true,
     migrates: true,
@@ -131,7 +131,7 @@ export const DEPLOYMENTS: readonly Deployment[] = [
       jobs.handle("urn:babel:reports:send", ({ customer }) => work(customer));
       await startSweep(bq, jobs, 200);
       await processes.runWorker(bq).finally(() => db.end());`,
-    hosts: ["node22"],
+    hosts: ["node"],
     queues: ["default", "sweeps"],
     schema: /MIGRATION = `([^`]*)`/.exec(SWEEP_RECIPE)![1]!,
     // The rule is due now, and then not for centuries.
@@ -143,7 +143,7 @@ export const DEPLOYMENTS: readonly Deployment[] = [
     name: "BullMQ",
     code: `${CLIENT} const send = work; bq.handle("${ORDER}", ({ order_id }) => work(order_id));
       ${bullmqRecipe(recipe("A BullMQ worker"))}`,
-    hosts: ["node22"],
+    hosts: ["node"],
     queues: ["default"],
     send: (serial, { site, bq }) =>
       serial % 2 === 0
@@ -163,7 +163,7 @@ export const DEPLOYMENTS: readonly Deployment[] = [
         for (const each of [inbound, outbound, mail]) await each.close();
       }
       await processes.runWorker(bq, { services: [{ run }] });`,
-    hosts: ["node22"],
+    hosts: ["node"],
     queues: ["default"],
     send: (serial, { site }) =>
       addJob(site, "orders", {
@@ -177,7 +177,7 @@ export const DEPLOYMENTS: readonly Deployment[] = [
     name: "Hono",
     code: `${CLIENT}${APP} bq.handle("${ORDER}", ({ order_id }) => work(order_id));
       ${HONO_RECIPE}`,
-    hosts: ["node22", "bun", "deno"],
+    hosts: ["node", "bun", "deno"],
     queues: ["default"],
     isServer: true,
     send: post,

@@ -19,7 +19,7 @@ import { type Deployment, DEPLOYMENTS, ErrorResponse, type Outside } from "./rec
 import { type Host, type Program, usesDatabase, withSite } from "./recipe_harness.ts";
 
 const ignore = await absentRedis({ own: true }) || await absentSql("postgres", { own: true }) ||
-  absentPlatforms("node22", "bun");
+  absentPlatforms("node", "bun");
 
 /** The number of messages that show that a program is working. */
 const BATCH = 10;

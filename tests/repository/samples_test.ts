@@ -1,6 +1,6 @@
 /**
- * Checks that the documentation's samples (`tools/docs/samples.ts`) parse on the oldest platform,
- * Node 22, and that each commonly used method of `BabelQueue` and `Jobs` has an example.
+ * Checks that the documentation's samples (`tools/docs/samples.ts`) parse on Node, and that each
+ * commonly used method of `BabelQueue` and `Jobs` has an example.
  *
  * @module
  * @level short
@@ -21,19 +21,19 @@ for (const { path, line, code } of JSON.parse(fs.readFileSync(0, "utf8"))) {
   }
 }`;
 
-test("Node 22 parses every sample of the pages and doc comments", async () => {
+test("Node parses every sample of the pages and doc comments", async () => {
   const samples = listDocuments().flatMap(readSamples);
   for (const kind of [".md", ".ts"]) {
     assert.ok(samples.some(({ path }) => path.endsWith(kind)), `no ${kind} file has a sample`);
   }
-  const { code, stdout, stderr } = await child("node22", [
+  const { code, stdout, stderr } = await child("node", [
     "--experimental-vm-modules",
     "-e",
     PARSER,
   ], { input: JSON.stringify(samples) });
   assert.equal(code, 0, stderr);
   assert.equal(stdout, "");
-}, { ignore: absentPlatforms("node22") });
+}, { ignore: absentPlatforms("node") });
 
 /** The methods of each class that need no example, because few programs call them. */
 const RARE_METHODS = {

@@ -49,7 +49,7 @@ test("the quick run covers each platform, and needs only Redis and the conforman
   );
   assert.deepEqual(
     new Set(jobs.map(({ runner }) => runner.platform)),
-    new Set(["deno", "bun", "node22"]),
+    new Set(["deno", "bun", "node"]),
   );
   assert.ok(
     jobs.some(({ target: file }) => file === "tests/platforms/workerd_test.ts"),
@@ -75,7 +75,7 @@ const INVALID_ARGUMENTS = [
     error: /'--shrot': choose from --quick, --rest/,
   },
   { what: "two run flags", args: ["--quick", "--all"], error: /choose one/ },
-  { what: "arguments that match no file", args: ["--quick", "node24"], error: /no test file fits/ },
+  { what: "arguments that match no file", args: ["--quick", "oldest"], error: /no test file fits/ },
 ];
 
 for (const { what, args, error } of INVALID_ARGUMENTS) {

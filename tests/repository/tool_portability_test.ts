@@ -21,7 +21,7 @@ import { platformPath } from "./tests/fixtures/child.ts";
 
 const { output } = await deno(["eval", "--no-config", "console.log(1)"]);
 const { path } = place(import.meta.filename);
-console.log(JSON.stringify({ output, path, node: platformPath("node22") }));
+console.log(JSON.stringify({ output, path, node: platformPath("node") }));
 `;
 
 for (const task of ["test", "tool"]) {

@@ -96,7 +96,7 @@ test("every sample and every output of the tutorial is parsed as a step", () => 
 
 const absent = await absentRedis({ own: true }) || await absentPython();
 
-for (const platform of testedPlatforms(["deno", "bun", "node22"])) {
+for (const platform of testedPlatforms(["deno", "bun", "node"])) {
   test(`the tutorial's programs print their documented output on ${platform}`, async () => {
     // `test.exclude` in `deno.json` lets `deno test` see this folder.
     mkdirSync(`${root}.out/tutorial`, { recursive: true });

@@ -74,34 +74,25 @@ export const purity: Deno.lint.Rule = {
   },
 };
 
-/** Forbids syntax and built-ins that are missing or leak memory on Node 22, or fail under jsdom. */
+/** Forbids built-ins that leak memory or fail under jsdom in the published source. */
 export const portable: Deno.lint.Rule = {
   create(context) {
     const file = place(context.filename);
-    if (!isInFolders(file.folder, [...PUBLISHED_FOLDERS, "tests", "examples", "bench"])) return {};
+    if (!isInFolders(file.folder, PUBLISHED_FOLDERS)) return {};
     return {
       BinaryExpression(node) {
         // jsdom replaces the global `Uint8Array`, so `instanceof` would be false for a `Buffer`.
         const isUint8ArrayCheck = node.operator === "instanceof" &&
           identifierName(node.right) === "Uint8Array";
-        if (isUint8ArrayCheck && isInFolders(file.folder, PUBLISHED_FOLDERS)) {
+        if (isUint8ArrayCheck) {
           context.report({ node, message: "jsdom has its own Uint8Array: isBytes" });
-        }
-      },
-      VariableDeclaration(node) {
-        if (String(node.kind).includes("using")) {
-          context.report({ node, message: "Node 22 cannot parse 'using'" });
         }
       },
       MemberExpression(node) {
         const propertyName = identifierName(node.property);
-        if (/^(to|from|setFrom)(Base64|Hex)$/.test(propertyName)) {
-          context.report({ node, message: "Node 22 has no base64 and hex on Uint8Array" });
-        }
         if (propertyName !== "any" || identifierName(node.object) !== "AbortSignal") return;
-        if (!isInFolders(file.folder, PUBLISHED_FOLDERS)) return;
-        // `AbortSignal.any` retains memory on a long-lived signal. The `firstOf` helper does not.
-        const message = "on Node 22 it leaves something on a signal that lives on: firstOf";
+        // `AbortSignal.any` can retain memory on a long-lived signal. The `firstOf` helper does not.
+        const message = "it can retain memory on a long-lived signal: firstOf";
         context.report({ node, message });
       },
     };

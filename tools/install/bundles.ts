@@ -37,9 +37,9 @@ export async function checkBundles(project: Project): Promise<void> {
     await Deno.mkdir(`${outputFolder}/node_modules/@platformatic`, { recursive: true });
     const externalPath = `node_modules/${EXTERNAL_CLIENT}`;
     await Deno.symlink(`${project.folder}/${externalPath}`, `${outputFolder}/${externalPath}`);
-    await project.expectOnPlatform("node22", [`../${bundleName}/message.js`], HANDLED_OUTPUT);
+    await project.expectOnPlatform("node", [`../${bundleName}/message.js`], HANDLED_OUTPUT);
     // `clients.js` prints "speaks" for each broker client that loaded and sent bytes to a server.
     const expectedLines = CLIENTS.map((client) => `${client}: speaks`);
-    await project.expectOnPlatform("node22", [`../${bundleName}/clients.js`], expectedLines);
+    await project.expectOnPlatform("node", [`../${bundleName}/clients.js`], expectedLines);
   }
 }

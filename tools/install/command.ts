@@ -28,7 +28,7 @@ export async function checkCli(setup: Setup, tarballs: readonly string[]): Promi
   const publish = ["publish", "urn:babel:orders:created", '{"order_id":1042}', "-q", "installed"];
   await project.expectOutput(`${project.folder}/${BIN}`, publish, ["Published"]);
   const peek = ["peek", "installed"];
-  await project.expectOnPlatform("node24", [BIN, ...peek], [ORDER_JSON]);
+  await project.expectOnPlatform("node", [BIN, ...peek], [ORDER_JSON]);
   await project.expectOnPlatform("bun", [BIN, ...peek], [ORDER_JSON]);
   const permissions = ["--allow-net=127.0.0.1", "--allow-env", "--allow-read", "--allow-sys"];
   await project.expectOnPlatform("deno", ["run", ...permissions, "npm:@bq/cli/bq", ...peek], [
@@ -117,7 +117,7 @@ export async function checkCliWithGitInstall(
 ): Promise<void> {
   await project.add(installer, tarballs.filter((path) => /bq-cli-\d/.test(path)));
   const statsArgs = ["stats", "beside-git", "--url", project.setup.redisUrl];
-  const platform = installer === "npm" ? "node22" : "bun";
+  const platform = installer === "npm" ? "node" : "bun";
   for (const bin of [BIN, LONG_BIN]) {
     await project.expectOnPlatform(platform, [bin, ...statsArgs], ["beside-git.dlq"]);
   }

@@ -26,7 +26,7 @@ export async function checkGitUrl(
   pendingTarballs: Promise<string[]>,
 ): Promise<void> {
   const url = `git+${pathToFileURL(repository)}`;
-  for (const [installer, platform] of [["npm", "node22"], ["bun", "bun"]] as const) {
+  for (const [installer, platform] of [["npm", "node"], ["bun", "bun"]] as const) {
     const project = new Project(setup, `git-${installer}`, "@bq/core/");
     await project.add(installer, [url]);
     const megabytes = await project.measureMegabytes("node_modules") -
@@ -82,7 +82,7 @@ async function checkBunTypes(project: Project): Promise<void> {
   const clients = CLIENTS.flatMap((client) => clientSpecifier(client) ?? []);
   await project.add("bun", ["@types/bun@1.4", "@platformatic/wasm-utils", ...clients]);
   await project.expectOnPlatform("bun", ["check"]);
-  await project.expectOnPlatform("node22", [`${root}node_modules/typescript/bin/tsc`, "-p", "."]);
+  await project.expectOnPlatform("node", [`${root}node_modules/typescript/bin/tsc`, "-p", "."]);
   await project.add("bun", ["ioredis@5"]);
   await project.expectOnPlatform("bun", ["check"]);
 }

@@ -26,7 +26,7 @@ const redis = await startRedis();
 const setup: Setup = { scratchFolder: scratch, redisUrl: redis.url, problems: [] };
 const binFolder = `${scratch}/newest/node_modules/.bin`;
 const environment = {
-  PATH: [binFolder, dirname(platformPath("node24")!), Deno.env.get("PATH")].join(delimiter),
+  PATH: [binFolder, dirname(platformPath("node")!), Deno.env.get("PATH")].join(delimiter),
 };
 const checks = [checkNpm, checkPnpm, checkBun, checkDeno];
 try {
@@ -69,18 +69,18 @@ async function installFromPage(program: string, prefix: string = "@bq/core/"): P
 
 async function checkNpm(): Promise<void> {
   const project = await installFromPage("npm");
-  await project.expectOnPlatform("node24", ["main.ts"], HANDLED_OUTPUT);
+  await project.expectOnPlatform("node", ["main.ts"], HANDLED_OUTPUT);
   // Apply the `.npmrc` setting that the page recommends, so that `npm ci` accepts the git URL.
   project.write(".npmrc", /Put `(.*?)` into your project's `\.npmrc`/.exec(installPage)![1]!);
   await project.expectOutput("npm", ["ci"], []);
   await checkCliFromGitUrl(project);
-  await project.expectOnPlatform("node24", ["main.ts"], HANDLED_OUTPUT);
+  await project.expectOnPlatform("node", ["main.ts"], HANDLED_OUTPUT);
 }
 
 async function checkPnpm(): Promise<void> {
   const project = await installFromPage("pnpm");
   await checkCliFromGitUrl(project);
-  await project.expectOnPlatform("node24", ["main.ts"], HANDLED_OUTPUT);
+  await project.expectOnPlatform("node", ["main.ts"], HANDLED_OUTPUT);
 }
 
 async function checkBun(): Promise<void> {

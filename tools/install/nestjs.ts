@@ -65,9 +65,9 @@ async function checkApplication(project: Project, specifier: string): Promise<vo
   for (const file of files) project.write(file, application(specifier));
   project.write("tsconfig.nest.json", JSON.stringify({ compilerOptions, files }));
   const tsc = `${root}node_modules/typescript/bin/tsc`;
-  await project.expectOnPlatform("node22", [tsc, "-p", "tsconfig.nest.json"]);
-  await project.expectOnPlatform("node22", ["nest.cjs"], [EXPECTED_OUTPUT]);
-  await project.expectOnPlatform("node22", ["nest.mjs"], [EXPECTED_OUTPUT]);
+  await project.expectOnPlatform("node", [tsc, "-p", "tsconfig.nest.json"]);
+  await project.expectOnPlatform("node", ["nest.cjs"], [EXPECTED_OUTPUT]);
+  await project.expectOnPlatform("node", ["nest.mjs"], [EXPECTED_OUTPUT]);
   await project.expectOnPlatform("bun", ["nest.mjs"], [EXPECTED_OUTPUT]);
 }
 

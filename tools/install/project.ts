@@ -45,7 +45,7 @@ export class Project {
     prefix: string,
     environment: Readonly<Record<string, string>> = {},
   ) {
-    const PATH = [dirname(requirePlatformPath("node22")), Deno.env.get("PATH")].join(delimiter);
+    const PATH = [dirname(requirePlatformPath("node")), Deno.env.get("PATH")].join(delimiter);
     this.#environment = { PATH, AWS_EC2_METADATA_DISABLED: "true", ...environment };
     this.setup = setup;
     this.folder = `${setup.scratchFolder}/${name}`;
@@ -77,7 +77,7 @@ export class Project {
     this.setup.problems.push(`${this.name}: ${problem}`);
   }
 
-  /** Runs a program in the project. By default, `node` resolves to Node 22, also for npm. */
+  /** Runs a program in the project. By default, `node` resolves to the Node of the tests, also for npm. */
   run(program: string, args: readonly string[]): Promise<Finished> {
     return run(program, args, { cwd: this.folder, env: this.#environment, timeoutMs: TIMEOUT_MS });
   }
@@ -166,7 +166,7 @@ export class Project {
     };
     const configFile = `${["tsconfig", ...types].join(".")}.json`;
     this.write(configFile, JSON.stringify({ compilerOptions, files: ["main.ts"] }));
-    await this.expectOnPlatform("node22", [
+    await this.expectOnPlatform("node", [
       `${root}node_modules/${compiler}/bin/tsc`,
       "-p",
       configFile,

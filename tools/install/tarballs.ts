@@ -19,8 +19,7 @@ export async function installTarballs(setup: Setup, tarballs: readonly string[])
 export async function checkTarballs(project: Project, tarballs: readonly string[]): Promise<void> {
   checkCoreManifest(project);
   // `Project` generates `main.ts`, which handles a message and prints the `HANDLED_OUTPUT` lines.
-  await project.expectOnPlatform("node22", ["main.ts"], HANDLED_OUTPUT);
-  await project.expectOnPlatform("node24", ["main.ts"], HANDLED_OUTPUT);
+  await project.expectOnPlatform("node", ["main.ts"], HANDLED_OUTPUT);
   const permissions = ["--allow-net", "--allow-env"];
   await project.expectOnPlatform(
     "deno",

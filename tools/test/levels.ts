@@ -4,9 +4,9 @@
  * - `@level unit`, `quick`, `short` or `long`: the lowest level that runs the file. `live` needs a
  *   cloud service, and runs only on request.
  * - `@portable short` or `long`: the file also runs on Bun and Node from that level up. Here
- *   `short` includes the quick run. Node 24 runs only in the long run.
- * - `@portable smoke`: a transport suite. Bun and Node 22 run eight smoke cases in the short run,
- *   and all cases in the long run. Node 24 runs only the eight.
+ *   `short` includes the quick run.
+ * - `@portable smoke`: a transport suite. Bun and Node run eight smoke cases in the short run,
+ *   and all cases in the long run.
  * - `@browser`: the file runs only on Node, because Playwright, or an install outside the checkout,
  *   needs every permission on Deno.
  * - `@slow`: the file takes minutes, so it starts first.
@@ -27,7 +27,7 @@ export interface Tags {
   readonly level: Level;
   /**
    * `@portable`: the smallest run in which the file also runs on Bun and Node. For this tag, the
-   * quick run counts as `short`. `smoke` marks a transport suite: Bun and Node 22 run a few of its
+   * quick run counts as `short`. `smoke` marks a transport suite: Bun and Node run a few of its
    * cases in the short run, and all of them in the long run.
    */
   readonly portable: "short" | "smoke" | "long" | undefined;

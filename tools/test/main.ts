@@ -9,14 +9,14 @@
  * - `--rest`: the short run minus the quick run.
  * - `--short -- tests/core`: part of the short run.
  * - `--all`: the long run. Skips jobs that passed on the same sources, unless `--fresh` is given.
- * - `bun node22`: every test of these runners.
+ * - `bun node`: every test of these runners.
  * - `deno -- tests/core`: these files and folders.
  *
  * The servers that the jobs need are installed unless `BQ_TEST_INSTALL` is 0; system packages also
  * require `BQ_TEST_APT=1`. `BQ_TEST_JOBS` fixes the number of processes. Each job's output is kept
  * in `.out/tests/`.
  *
- * The runners are `plain deno doc bun node22 node24 oldest ioredis5 task`. In the long run,
+ * The runners are `plain deno doc bun node oldest ioredis5 task`. In the long run,
  * `oldest` runs the transport suites with the oldest supported clients, and `ioredis5` runs the
  * quick and short Redis tests with ioredis 5. `BQ_TEST_REDIS=all` and `BQ_TEST_KAFKA=all` make Bun
  * and Node run every case that Deno runs.
@@ -81,10 +81,6 @@ await runAll(
 
 for (const [name, runnerResults] of Map.groupBy(results, ({ runner }) => runner.name)) {
   console.log(`${name.padEnd(8)} ${formatSummary(runnerResults)}`);
-}
-const nodePath = platformPath("node22");
-if (nodePath !== null && nodePath === platformPath("node24")) {
-  console.log(`${nodePath} stood in for Node 22 and Node 24, which npm installs on Linux x64 only`);
 }
 for (const notice of [...skipNotices].sort()) console.log(notice);
 if (isQuick) printQuickRunOmissions();
@@ -164,7 +160,7 @@ async function runJob(job: Job, env: Record<string, string>): Promise<void> {
   const { runner, target: file } = job;
   const program = platformPath(runner.platform);
   if (program === null) {
-    skipNotices.add(`skipped, needs ${runner.platform}: run 'npm ci' with Node 22.18 or newer`);
+    skipNotices.add(`skipped, needs ${runner.platform}: run 'npm ci' with Node 26 or newer`);
     // With `BQ_REQUIRE_BROKERS=1`, a missing platform fails the run, just as a missing broker does.
     const failed = Deno.env.get("BQ_REQUIRE_BROKERS") === "1" ? 1 : 0;
     return reportResult(job, `${runner.name} ${file}`, { passed: 0, failed, skipped: 1 });

@@ -141,21 +141,13 @@ export const RUNNERS: readonly Runner[] = [
     ],
   },
   {
-    name: "node22",
-    platform: "node22",
+    name: "node",
+    platform: "node",
     jobs: (isShort) => [
       ...portableJobs(isShort),
       ...filesWhere(({ browser, level }) => browser && (level === "short" || !isShort)),
     ],
     args: (job, isShort) => nodeArgs(filesOfJob(job, isShort), smokeFilter(job, isShort)),
-  },
-  {
-    name: "node24",
-    platform: "node24",
-    jobs: (isShort) => isShort ? [] : portableJobs(isShort),
-    // `true` limits transport suites to their smoke cases even in the long run, because Node 22
-    // runs the whole suites with the same clients.
-    args: (job, isShort) => nodeArgs(filesOfJob(job, isShort), smokeFilter(job, true)),
   },
   {
     name: "task",
@@ -203,9 +195,8 @@ function filesOfJob(job: string, isShort: boolean): string[] {
 
 function nodeArgs(files: readonly string[], filter: readonly string[]): string[] {
   return [
-    "--disable-warning=ExperimentalWarning",
     // Several files (the unit tests) run in this one process, instead of one process each.
-    ...files.length > 1 ? ["--test", "--experimental-test-isolation=none"] : [],
+    ...files.length > 1 ? ["--test", "--test-isolation=none"] : [],
     "--test-reporter=spec",
     ...filter,
     ...files,

@@ -85,13 +85,13 @@ function startsOwnRedis(file: string): boolean {
 function listJobs(runners: readonly string[], paths: readonly string[], isShort: boolean): Job[] {
   // Given paths but no runner, run each file once: on Deno, or on Node if it drives a browser.
   const runsFilesOnce = runners.length === 0 && paths.length > 0;
-  const selectedNames = runsFilesOnce ? ["deno", "node22"] : runners;
+  const selectedNames = runsFilesOnce ? ["deno", "node"] : runners;
   return RUNNERS.filter(({ name }) => selectedNames.length === 0 || selectedNames.includes(name))
     .flatMap((runner) =>
       listFiles(runner, paths, isShort).map((file) => ({ runner, target: file }))
     )
     .filter(({ runner, target: file }) => {
-      if (TEST_FILES.get(file)?.browser) return runner.platform.startsWith("node");
+      if (TEST_FILES.get(file)?.browser) return runner.platform === "node";
       return !runsFilesOnce || runner.name === "deno";
     });
 }

@@ -32,7 +32,7 @@ import {
 } from "@bq/core/transport";
 import type { KafkaClient, KafkaClientOptions, WriteOptions } from "./client.ts";
 import type { KafkajsLike } from "./clients/kafkajs/types.ts";
-import { type Compression, COMPRESSIONS, HAS_ZSTD } from "./records/codecs.ts";
+import { type Compression, COMPRESSIONS } from "./records/codecs.ts";
 import { checkTiers } from "./tiers/choose_tier.ts";
 
 /** A SASL mechanism that takes a username and a password, or a token in place of the password. */
@@ -239,17 +239,6 @@ export interface ResolvedOptions extends ResolvedBroker {
   readonly reinject: boolean;
 }
 
-const checkCodecName = oneOf(...Object.keys(COMPRESSIONS));
-const checkCompression: OptionCheck = (name, value) => {
-  checkCodecName(name, value);
-  if (value === "zstd" && !HAS_ZSTD) {
-    refuseOption(
-      name,
-      value,
-      "a different codec, because this runtime does not support zstd (Node added it in 22.15)",
-    );
-  }
-};
 const checkObject: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
 };
@@ -283,7 +272,7 @@ export const CHECKS: Record<keyof KafkaOptions, OptionCheck> = {
   prefix: namePart,
   retryTiersMs: checkTiers,
   reinjectGroupId: plainName,
-  compression: checkCompression,
+  compression: oneOf(...Object.keys(COMPRESSIONS)),
   sessionTimeoutMs: duration(1),
   rebalanceTimeoutMs: duration(1),
   heartbeatIntervalMs: duration(1),

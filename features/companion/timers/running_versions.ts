@@ -26,7 +26,7 @@ interface Platform {
 
 /**
  * Shared by all clients, because a handler may publish through another client. It is enabled only
- * while a cancelable message is being handled, because on Node 22 it slows down every promise.
+ * while a cancelable message is being handled, because it can slow down every promise.
  */
 // deno-lint-ignore house/purity -- only the key of the platform's context; its values belong to each handler
 let versionStorage: VersionStorage | undefined;

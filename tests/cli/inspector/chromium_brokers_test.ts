@@ -2,7 +2,7 @@
  * Tests the inspector (`cli/inspector/`) in Chromium on real servers: RabbitMQ, where browsing
  * needs the user's confirmation, and a PostgreSQL _companion_, the store for jobs and timers.
  *
- * Run it with `deno task test node22 -- <file>`, because on Deno Playwright needs every permission.
+ * Run it with `deno task test node -- <file>`, because on Deno Playwright needs every permission.
  *
  * @module
  * @level long

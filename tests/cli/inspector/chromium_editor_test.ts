@@ -1,7 +1,7 @@
 /**
  * Tests the inspector's editor, and where a list is scrolled to after a click, in Chromium.
  *
- * Run it with `deno task test node22 -- <file>`, because on Deno Playwright needs every permission.
+ * Run it with `deno task test node -- <file>`, because on Deno Playwright needs every permission.
  *
  * @module
  * @level short

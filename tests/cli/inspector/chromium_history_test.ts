@@ -1,7 +1,7 @@
 /**
  * Tests the browser's own Back and Forward buttons on the inspector's pages (`cli/inspector/`).
  *
- * Run it with `deno task test node22 -- <file>`, because on Deno Playwright needs every permission.
+ * Run it with `deno task test node -- <file>`, because on Deno Playwright needs every permission.
  *
  * @module
  * @level long

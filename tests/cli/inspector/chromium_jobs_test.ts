@@ -2,7 +2,7 @@
  * Tests the inspector's job pages (`cli/inspector/job_routes.ts`) in Chromium. A _part_ is a job
  * that another job waits for, and a _plan_ is the preview that a user confirms before a retry.
  *
- * Run it with `deno task test node22 -- <file>`, because on Deno Playwright needs every permission.
+ * Run it with `deno task test node -- <file>`, because on Deno Playwright needs every permission.
  *
  * @module
  * @level short

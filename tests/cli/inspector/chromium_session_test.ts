@@ -2,7 +2,7 @@
  * Tests in Chromium what depends on the browser's session: the inspector (`cli/inspector/`) mounted
  * behind a login and a body parser, the cookie of `bq serve`, and the focus during live updates.
  *
- * Run it with `deno task test node22 -- <file>`, because on Deno Playwright needs every permission.
+ * Run it with `deno task test node -- <file>`, because on Deno Playwright needs every permission.
  *
  * @module
  * @level short

@@ -2,7 +2,7 @@
  * Tests in Chromium how the inspector shows the status of queues (`cli/inspector/views/`).
  * `causeIncidents` gives four queues a problem each, and `CAUSES` has the expected texts.
  *
- * Run it with `deno task test node22 -- <file>`, because on Deno Playwright needs every permission.
+ * Run it with `deno task test node -- <file>`, because on Deno Playwright needs every permission.
  *
  * @module
  * @level short

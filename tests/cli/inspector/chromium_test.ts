@@ -2,7 +2,7 @@
  * Tests the main path through the inspector (`cli/inspector/`) in Chromium: from the URL that
  * `bq serve` prints to a redriven message.
  *
- * Run it with `deno task test node22 -- <file>`, because on Deno Playwright needs every permission.
+ * Run it with `deno task test node -- <file>`, because on Deno Playwright needs every permission.
  *
  * @module
  * @level short

@@ -2,7 +2,7 @@
  * Tests the inspector's pages and their script (`cli/inspector/views/` and `assets/`) in Chromium:
  * accessibility in both themes and on a phone, keyboard use, live updates, and a broker outage.
  *
- * Run it with `deno task test node22 -- <file>`, because on Deno Playwright needs every permission.
+ * Run it with `deno task test node -- <file>`, because on Deno Playwright needs every permission.
  *
  * @module
  * @level long

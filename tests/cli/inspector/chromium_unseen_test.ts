@@ -2,7 +2,7 @@
  * Tests in Chromium, on real servers, that the inspector does not report calm during an incident:
  * while retries wait in RabbitMQ, and while only a PostgreSQL _companion_ is down.
  *
- * Run it with `deno task test node22 -- <file>`, because on Deno Playwright needs every permission.
+ * Run it with `deno task test node -- <file>`, because on Deno Playwright needs every permission.
  *
  * @module
  * @level long

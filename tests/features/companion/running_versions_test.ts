@@ -1,6 +1,6 @@
 /**
  * Tests the `AsyncLocalStorage` that tracks which version of a cancelable message a handler is
- * running (`features/companion/timers/running_versions.ts`). On Node 22 it slows down every
+ * running (`features/companion/timers/running_versions.ts`). It can slow down every
  * promise, so it must be enabled only while such a handler runs.
  *
  * @module

@@ -10,19 +10,12 @@
  */
 
 import assert from "node:assert/strict";
-import process from "node:process";
 import { Worker } from "node:worker_threads";
 import { shutdownSignal } from "@bq/core/process";
-import { child, type ChildResult, type Platform, test } from "../../fixtures/harness.ts";
+import { currentPlatform } from "../../fixtures/child.ts";
+import { child, type ChildResult, test } from "../../fixtures/harness.ts";
 
-const { deno, bun, node } = process.versions as Record<string, string | undefined>;
-const platform: Platform = deno !== undefined
-  ? "deno"
-  : bun !== undefined
-  ? "bun"
-  : node?.startsWith("22.")
-  ? "node22"
-  : "node24";
+const platform = currentPlatform();
 const runtimeArgs = platform === "deno"
   ? ["run", "--no-prompt", "--allow-read", "--allow-run"]
   : [];

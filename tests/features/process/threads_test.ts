@@ -11,18 +11,11 @@
  */
 
 import assert from "node:assert/strict";
-import process from "node:process";
 import { runThreads } from "@bq/core/process";
-import { child, type Platform, test } from "../../fixtures/harness.ts";
+import { currentPlatform } from "../../fixtures/child.ts";
+import { child, test } from "../../fixtures/harness.ts";
 
-const { deno, bun, node } = process.versions as Record<string, string | undefined>;
-const platform: Platform = deno
-  ? "deno"
-  : bun
-  ? "bun"
-  : node?.startsWith("22.")
-  ? "node22"
-  : "node24";
+const platform = currentPlatform();
 const runtimeArgs = platform === "deno"
   ? ["run", "--no-prompt", "--allow-read", "--allow-run"]
   : [];

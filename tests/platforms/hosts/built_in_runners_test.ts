@@ -32,13 +32,13 @@ interface BuiltInRunner {
 }
 
 const RUNNERS: readonly BuiltInRunner[] = [
-  ...(["node22", "node24"] as const).map((platform) => ({
-    name: `node:test on ${platform}`,
-    platform,
+  {
+    name: "node:test",
+    platform: "node",
     // With `--test`, a test that hangs would run in a second process and outlive the timeout.
     args: ["--test-reporter=spec", `${FOLDER}/node.js`],
     passes: { never: WITH_REAL_TIMERS, before: WITH_FAKE_TIMERS, after: WITH_FAKE_TIMERS },
-  })),
+  },
   {
     name: "bun test",
     platform: "bun",

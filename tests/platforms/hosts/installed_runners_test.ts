@@ -1,7 +1,7 @@
 /**
  * Runs a user's tests (`program/suite.ts`) with Jest and Vitest, in a project that has installed the
  * library from a git URL. Jest's two files come from `docs/getting-started/frameworks.md`. Run this
- * file with `deno task test --all node22 -- <file>`.
+ * file with `deno task test --all node -- <file>`.
  *
  * Vitest and jsdom discard the timers that a test leaves, so only plain Jest can show a leak.
  *

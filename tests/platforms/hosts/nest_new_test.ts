@@ -1,7 +1,7 @@
 /**
  * Follows `docs/guides/nestjs.md` in projects from the real `nest new`: adds the guide's files, runs
  * its test, and builds and starts the application. A Redis with one waiting order stands for the
- * developer's real broker. Run this file with `deno task test --all node22 -- <file>`.
+ * developer's real broker. Run this file with `deno task test --all node -- <file>`.
  *
  * @module
  * @level long
@@ -22,26 +22,25 @@ import { UserProject } from "./user_project.ts";
 const NEST_12_FLAGS = ["--no-interactive", "--no-observe", "--skip-skills"];
 
 const TEMPLATES = [
-  { name: "Nest 11 with Jest", major: 11, node: "node22", flags: [], isEsm: false },
+  { name: "Nest 11 with Jest", major: 11, flags: [], isEsm: false },
   {
     name: "Nest 12 with Jest",
     major: 12,
-    node: "node24",
     flags: [...NEST_12_FLAGS, "--type=cjs"],
     isEsm: false,
   },
-  { name: "Nest 12 with Vitest", major: 12, node: "node22", flags: NEST_12_FLAGS, isEsm: true },
+  { name: "Nest 12 with Vitest", major: 12, flags: NEST_12_FLAGS, isEsm: true },
 ] as const;
 
 type Template = typeof TEMPLATES[number];
 
-const ignore = absentPlatforms("node22", "node24") || await absentRedis({ own: true });
+const ignore = absentPlatforms("node") || await absentRedis({ own: true });
 
 for (const template of TEMPLATES) {
   test(`in ${template.name}, the guide's files work, and its test leaves Redis alone`, async () => {
     const server = await startRedis({ own: true });
     const bq = new BabelQueue(redis(server.url));
-    const project = new UserProject(platformPath(template.node)!);
+    const project = new UserProject(platformPath("node")!);
     try {
       await followGuide(project, template);
       await bq.publish("urn:babel:orders:created", { id: 7 });

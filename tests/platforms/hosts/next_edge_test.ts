@@ -1,7 +1,7 @@
 /**
  * Runs a user's program (`program/edge.ts`) in a route of Next.js with `runtime = "edge"`, where
  * `setImmediate` and `MessageChannel` exist but throw. Run this file with
- * `deno task test --all node22 -- <file>`.
+ * `deno task test --all node -- <file>`.
  *
  * @module
  * @level long

@@ -25,7 +25,7 @@ import {
 
 const WATCHERS: readonly { platform: Platform; args: readonly string[] }[] = [
   { platform: "bun", args: ["--watch"] },
-  { platform: "node22", args: ["--watch"] },
+  { platform: "node", args: ["--watch"] },
   {
     platform: "deno",
     args: ["run", "--watch", "--no-prompt", "--allow-env", "--allow-net=127.0.0.1"],

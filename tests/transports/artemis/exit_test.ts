@@ -74,7 +74,7 @@ function assertExitedInTime(tookMs: number): void {
   assert.ok(tookMs < SHUTDOWN_MS + SLACK_MS, `the process took ${tookMs} ms to exit`);
 }
 
-for (const platform of ["deno", "bun", "node22", "node24"] as const) {
+for (const platform of ["deno", "bun", "node"] as const) {
   const skip = ignore || requireOrSkip(platform, platformPath(platform) !== null, "run 'npm ci'");
   const options = { ignore: skip, timeoutMs: 90_000 };
 

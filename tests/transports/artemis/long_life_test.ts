@@ -16,7 +16,7 @@ import { assertNoLeaks, LONG_LIFE_TIMEOUT_MS } from "../../fixtures/long_life.ts
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
 
-for (const platform of ["deno", "node22"] as const) {
+for (const platform of ["deno", "node"] as const) {
   const skip = ignore || requireOrSkip(platform, platformPath(platform) !== null, "run 'npm ci'");
   test(
     `repeating each client operation many times leaks nothing on ${platform}`,

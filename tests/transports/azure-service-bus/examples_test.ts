@@ -42,7 +42,7 @@ exampleTests({
 });
 
 // The short run starts only the examples.
-for (const platform of IS_SHORT_RUN ? [] : ["deno", "bun", "node22"] as const) {
+for (const platform of IS_SHORT_RUN ? [] : ["deno", "bun", "node"] as const) {
   test(
     `service bus: TLS works on ${platform}, and only with a trusted certificate`,
     () =>

@@ -26,10 +26,10 @@ const MAX_REPEATS_WITH_COMMIT_EACH = 2 * PARTITIONS;
 /** By default, a worker may run 1,000 records ahead of each partition's last commit. */
 const MAX_UNCOMMITTED = 1_000 * PARTITIONS;
 
-/** Skips its tests unless Bun and Node 22 are installed. */
+/** Skips its tests unless Bun and Node are installed. */
 const multiPlatformFixture: ChaosFixture<KafkaScenario> = {
   ...fixture,
-  ignore: ignore || platformPath("bun") === null || platformPath("node22") === null,
+  ignore: ignore || platformPath("bun") === null || platformPath("node") === null,
 };
 
 scenarioTest(
@@ -37,7 +37,7 @@ scenarioTest(
   "nothing is lost when a Kafka worker is killed while its handlers run",
   async (scenario) => {
     await scenario.publish(0, 300);
-    for (const platform of ["deno", "bun", "node22"] as const) {
+    for (const platform of ["deno", "bun", "node"] as const) {
       const doneBefore = scenario.doneCount;
       const plan = {
         concurrency: PARTITIONS,

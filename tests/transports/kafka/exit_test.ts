@@ -26,8 +26,7 @@ const root = fileURLToPath(new URL("../../..", import.meta.url));
 const RUN_ARGS: Readonly<Record<Platform, readonly string[]>> = {
   deno: ["run", "-A"],
   bun: ["run"],
-  node22: ["--experimental-strip-types"],
-  node24: [],
+  node: [],
 };
 /** The program's `shutdownTimeoutMs` is 3 s. These limits add a margin for a busy machine. */
 const EXIT_LIMIT_MS = { working: 9_000, connecting: 6_000 } as const;
@@ -80,7 +79,7 @@ function ensureQueue(): Promise<string> {
   })();
 }
 
-for (const platform of ["deno", "bun", "node22", "node24"] as const) {
+for (const platform of ["deno", "bun", "node"] as const) {
   const absent = ignore || platformPath(platform) === null;
   test(
     `${platform}: a process exits in time after it aborts run() and calls close() while the broker is frozen`,

@@ -24,7 +24,7 @@ import { absentPlatforms, child, eventually, test } from "../../fixtures/harness
 import { contextOf, uniqueName } from "./fixture.ts";
 import { withGroupFixture } from "./group_fixture.ts";
 
-const ignore = await absentKafka() || absentPlatforms("node24");
+const ignore = await absentKafka() || absentPlatforms("node");
 const broker = brokerOfFile(ignore, () => startKafka());
 
 test(
@@ -101,7 +101,7 @@ test(
     withGroupFixture(broker(), {}, async (group) => {
       const platforms = [
         { platform: "deno", runArgs: ["run", "-A", "--quiet"] },
-        { platform: "node24", runArgs: [] },
+        { platform: "node", runArgs: [] },
       ] as const;
       for (const { platform, runArgs } of platforms) {
         const program = [

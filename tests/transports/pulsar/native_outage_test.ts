@@ -19,7 +19,7 @@ test(
   async () => {
     const addon = await pulsarAddon();
     const { code, stdout, stderr } = await child(
-      "node24",
+      "node",
       ["tests/transports/pulsar/programs/native_outage.ts", addon],
       { env: { LD_LIBRARY_PATH: `${addon}/../../lib` }, timeoutMs: 600_000 },
     );

@@ -285,7 +285,7 @@ it(
     const env = { LD_LIBRARY_PATH: `${addon}/../../lib` };
     // The program handles one message before the first token expires, and one after.
     assert.match(
-      await runProgram("node24", "native_token.ts", args, env),
+      await runProgram("node", "native_token.ts", args, env),
       /the process will not exit by itself.*^handled 2$/ms,
     );
   },
@@ -321,7 +321,7 @@ for (const { fault, status, code } of ADMIN_API_FAULTS) {
   });
 }
 
-for (const platform of ["deno", "bun", "node22", "node24"] as const) {
+for (const platform of ["deno", "bun", "node"] as const) {
   it(
     `${platform}: a message of 512 KiB is delivered over TLS, and a refused handshake reports its HTTP status`,
     async ({ queue }) => {

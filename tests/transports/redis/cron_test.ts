@@ -13,7 +13,7 @@ import { absentPlatforms, test } from "../../fixtures/harness.ts";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { outputOfServices } from "../../fixtures/service.ts";
 
-const ignore = await absentRedis() || absentPlatforms("bun", "node24");
+const ignore = await absentRedis() || absentPlatforms("bun", "node");
 const broker = brokerOfFile(ignore, () => startRedis());
 const cwd = fileURLToPath(new URL("../../../examples/cron/", import.meta.url));
 const DENO_ARGS = ["run", "--allow-net=127.0.0.1", "--allow-read", "--ignore-env"];
@@ -31,7 +31,7 @@ test(
       return ticksIn(text).length >= ticksAtStart + 3;
     };
     const printed = await outputOfServices(
-      (["deno", "bun", "node24"] as const).map((platform) => ({
+      (["deno", "bun", "node"] as const).map((platform) => ({
         platform,
         cwd,
         args: platform === "deno" ? [...DENO_ARGS, ...exampleArgs] : exampleArgs,

@@ -16,7 +16,7 @@ Deno.test({
   ignore: PERMISSIONS.some((name) => Deno.permissions.querySync({ name }).state !== "granted"),
   async fn(): Promise<void> {
     const { success } = await new Deno.Command(Deno.execPath(), {
-      args: ["task", "test", "--quick", "deno", "bun", "node22"],
+      args: ["task", "test", "--quick", "deno", "bun", "node"],
       stdout: "inherit",
       stderr: "inherit",
     }).output();

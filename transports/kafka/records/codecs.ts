@@ -20,9 +20,6 @@ export const COMPRESSIONS: Readonly<Record<Compression, number>> = {
   zstd: 4,
 };
 
-/** True if this runtime's `node:zlib` supports zstd. */
-export const HAS_ZSTD: boolean = typeof zlib.zstdCompressSync === "function";
-
 export interface Codec {
   compress(data: Buffer): Buffer;
   /** Throws if the data is not in this codec's format. */
@@ -62,14 +59,9 @@ const GZIP: Codec = {
 };
 
 const ZSTD: Codec = {
-  compress: (data) => requireZstd().zstdCompressSync(data),
-  decompress: wrapErrors("zstd", (data) => requireZstd().zstdDecompressSync(data)),
+  compress: (data) => zlib.zstdCompressSync(data),
+  decompress: wrapErrors("zstd", (data) => zlib.zstdDecompressSync(data)),
 };
-
-function requireZstd(): Pick<typeof zlib, "zstdCompressSync" | "zstdDecompressSync"> {
-  if (HAS_ZSTD) return zlib;
-  throw new Error("this runtime does not support zstd (Node added it in 22.15)");
-}
 
 /** Wraps `decompress` so that its errors name the codec. A WebAssembly error gives no reason. */
 function wrapErrors(name: string, decompress: (data: Buffer) => Buffer): (data: Buffer) => Buffer {

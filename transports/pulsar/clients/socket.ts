@@ -126,7 +126,7 @@ export class Socket implements Endpoint {
       this.#opened.resolve();
     });
     socket.addEventListener("message", ({ data }) => this.#onMessage(data));
-    // After a failed handshake Node 22 fires only `error`; the other platforms fire `close` too.
+    // A failed handshake fires `error` first, and only that event carries the cause.
     socket.addEventListener("error", (event) => this.#fail(this.#toError(event)));
     socket.addEventListener("close", ({ code, reason }) => {
       this.#closed.resolve();

@@ -42,9 +42,9 @@ export function controlOf(url: string): Call {
   };
 }
 
-/** Returns true if tests must be skipped because Node 24, which runs the peer, is missing. */
+/** Returns true if tests must be skipped because Node, which runs the peer, is missing. */
 export function absentPeer(): boolean {
-  return requireOrSkip("node24", platformPath("node24") !== null, "run 'npm ci'");
+  return requireOrSkip("node", platformPath("node") !== null, "run 'npm ci'");
 }
 
 /** Starts a peer. With certificates, it also serves TLS on `port + 1`. */
@@ -56,7 +56,7 @@ export async function startPeer(tls?: Certificates): Promise<RunningBroker> {
     startTimeoutMs: 90_000,
     command: (
       port,
-    ) => [platformPath("node24")!, program, `${port}`, ...(tls ? [tls.cert, tls.key] : [])],
+    ) => [platformPath("node")!, program, `${port}`, ...(tls ? [tls.cert, tls.key] : [])],
     answers: async (port, pid) =>
       pid === await controlOf(connectionString(port))("pid").catch(() => 0),
   });

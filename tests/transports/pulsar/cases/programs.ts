@@ -29,7 +29,7 @@ it(
   async (fixture) => {
     const proxy = await startProxy(broker().port);
     fixture.onClose(() => proxy.close());
-    const platforms = ["deno", "bun", "node22", "node24"] as const;
+    const platforms = ["deno", "bun", "node"] as const;
     const url = `ws://127.0.0.1:${proxy.port}`;
     const exits = Promise.all(
       platforms.map((platform) => runProgram(platform, "silent.ts", [url, fixture.queue])),
@@ -42,7 +42,7 @@ it(
       assert.equal(outputs[index], "closed", `${platform} printed: ${outputs[index]}`);
     }
   },
-  absentPlatforms("bun", "node22", "node24"),
+  absentPlatforms("bun", "node"),
 );
 
 it("Deno without --allow-net gets a fatal error that names the flag", async () => {
@@ -64,7 +64,7 @@ test("the native client passes the transport suite and the contract's cases, on 
     BQ_TEST_PULSAR_BINARY_URL: broker().binaryUrl,
     LD_LIBRARY_PATH: `${addon}/../../lib`,
   };
-  const { code, stdout, stderr } = await child("node24", [
+  const { code, stdout, stderr } = await child("node", [
     "--test-reporter=tap",
     "tests/transports/pulsar/programs/native.ts",
     addon,

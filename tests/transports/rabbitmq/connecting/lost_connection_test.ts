@@ -30,8 +30,7 @@ const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 const RUNTIME_ARGS: Readonly<Record<Platform, readonly string[]>> = {
   deno: ["run", "--no-prompt", "--allow-net", "--allow-read"],
   bun: ["run"],
-  node22: ["--disable-warning=ExperimentalWarning"],
-  node24: [],
+  node: [],
 };
 
 /** Publishes two messages, waits until it loses a connection, and then calls `close()`. */

@@ -12,12 +12,19 @@
  *    after its job has ended.
  * 3. A join sees all the parts of its own list, done and with their results.
  * 4. Once the faults stop, every job ends, even if all jobs share one slot.
- * 5. A cancel reaches all descendants.
+ * 5. A cancel reaches all descendants, and a cancelled job stores no list.
  * 6. No message or timer is left behind.
  * 7. A new message with the id of a waiting job is not lost.
  * 8. A retry without faults completes a failed job, unless one of its parts was cancelled.
  *
- * `BQ_SIM_SEEDS` sets the least number of seeds. `BQ_SIM_SEED` plays one seed, and prints its history.
+ * A second kind of history lasts for weeks, and adds the rules of `features/jobs/renewals.ts` and
+ * `features/jobs/part_expiry.ts`:
+ *
+ * 9. No parent gives up while some job of its tree is active every five days.
+ * 10. Every parent gives up after more than seven days without activity.
+ * 11. Parts expire with their done top, or within `keepMs` if they are done after it.
+ *
+ * `BQ_SIM_SEEDS` sets the least number of seeds. `BQ_SIM_SEED` plays one seed, and prints its histories.
  *
  * @module
  * @level short
@@ -25,7 +32,9 @@
 
 import assert from "node:assert/strict";
 import { environment, test } from "../../fixtures/harness.ts";
-import { playSeed } from "./created_parts_model/history.ts";
+import { History } from "./created_parts_model/history.ts";
+import { LongHistory } from "./created_parts_model/long_history.ts";
+import { World } from "./created_parts_model/world.ts";
 
 const ONLY_SEED = environment("BQ_SIM_SEED");
 const SEED_COUNT = Number(environment("BQ_SIM_SEEDS") ?? 30);
@@ -46,25 +55,57 @@ const EXPECTED = [
   ...combine(["kill in"], ["after", "a leaf", "a join"]),
   ...combine(["kill before", "kill after"], ["a split", "a store call"]),
   "kill before a settlement",
+  ...combine(["a split", "a cancel of a top", "a cancel of a part"], ["beats a split"]),
   ...combine(["split", "store call"], ["stalls", "fails", "loses its answer"]),
   ...combine(["split finds the store", "store call finds the store"], ["down", "full"]),
 ];
 
+const EXPECTED_IN_WEEKS = [
+  ...["delayed part", "kill after a store call", "store call fails", "recovery"],
+  ...combine(["renewal at depth"], ["0", "1", "2"]),
+  ...["split after a week", "top done after two weeks"],
+  ...combine(["late part of a"], ["failed top", "done top", "top that has expired"]),
+];
+
+/** Plays a history, and returns its violations of the rules. */
+type Play = (world: World) => Promise<string[]>;
+
+async function playSeed(seed: number, play: Play): Promise<[World, violations: string[]]> {
+  const world = new World(seed);
+  // Ids decide the order of timers that are due together, so they must follow from the seed too.
+  Object.defineProperty(crypto, "randomUUID", { value: () => world.uuid(), configurable: true });
+  try {
+    return [world, await play(world)];
+  } finally {
+    Reflect.deleteProperty(crypto, "randomUUID");
+  }
+}
+
+async function checkSeeds(play: Play, expected: readonly string[]): Promise<void> {
+  if (ONLY_SEED !== undefined) {
+    const [{ log }, violations] = await playSeed(Number(ONLY_SEED), play);
+    console.log(log.join("\n"));
+    return assert.deepEqual(violations, []);
+  }
+  const missing = new Set(expected);
+  for (let seed = 1; seed <= SEED_COUNT + (missing.size > 0 ? MAX_EXTRA_SEEDS : 0); seed++) {
+    const [{ occurred }, violations] = await playSeed(seed, play);
+    assert.deepEqual(violations.map((violation) => `seed ${seed}, ${violation}`), []);
+    for (const kind of occurred) missing.delete(kind);
+  }
+  assert.deepEqual([...missing], []);
+}
+
+const OPTIONS = { timeoutMs: 2_000 * (SEED_COUNT + MAX_EXTRA_SEEDS) };
+
 test(
   "under random faults, each start of a job runs one list of parts, and no parent hangs",
-  async () => {
-    if (ONLY_SEED !== undefined) {
-      const { log, violations } = await playSeed(Number(ONLY_SEED));
-      console.log(log.join("\n"));
-      return assert.deepEqual(violations, []);
-    }
-    const missing = new Set(EXPECTED);
-    for (let seed = 1; seed <= SEED_COUNT + (missing.size > 0 ? MAX_EXTRA_SEEDS : 0); seed++) {
-      const { violations, occurred } = await playSeed(seed);
-      assert.deepEqual(violations.map((violation) => `seed ${seed}, ${violation}`), []);
-      for (const kind of occurred) missing.delete(kind);
-    }
-    assert.deepEqual([...missing], []);
-  },
-  { timeoutMs: 2_000 * (SEED_COUNT + MAX_EXTRA_SEEDS) },
+  () => checkSeeds((world) => new History(world).play(), EXPECTED),
+  OPTIONS,
+);
+
+test(
+  "over weeks of random faults, a tree of jobs lives while any of it is active, and then expires",
+  () => checkSeeds((world) => new LongHistory(world).play(), EXPECTED_IN_WEEKS),
+  OPTIONS,
 );

@@ -32,6 +32,7 @@ interface List {
 /** The fields of a stored record that the audit reads. */
 interface StoredJob extends Pick<JobStatus, "state" | "result"> {
   readonly parentId?: string;
+  readonly renewedAtMs?: number;
   readonly group?: { readonly seed: string };
 }
 
@@ -41,12 +42,23 @@ const MAX_RUN_MS = 30_000;
 const decode = (data: Uint8Array): string => new TextDecoder().decode(data);
 const hasEnded = ({ state }: StoredJob): boolean => ["done", "failed", "cancelled"].includes(state);
 
+function recordsIn({ timers }: TimerSwap): { id: string; record: StoredJob }[] {
+  return timers.filter(({ queue }) => queue.startsWith("jobs ")).map((entry) => ({
+    id: entry.id.slice(entry.queue.length + 1),
+    record: JSON.parse(decode(entry.data)) as StoredJob,
+  }));
+}
+
 export class Audit {
   readonly violations: string[] = [];
   /** The latest record of each job. */
   readonly records: Map<string, StoredJob> = new Map();
   /** The tasks that have stored a list, run their handler or failed. */
   readonly served: Set<string> = new Set();
+  /** True if the handlers have `allowFailedParts`. */
+  allowsFailedParts = false;
+  /** True once no job has been active for over seven days, so that parents give up. */
+  hasBeenIdle = false;
   readonly #world: World;
   readonly #lists: List[] = [];
   readonly #listsBySeed = new Map<string, List>();
@@ -65,6 +77,13 @@ export class Audit {
       this.#deliveredAtMs.set(JSON.parse(decode(body)).data.name, world.clock.now());
     };
     world.onSwap = (swap, by) => this.#checkSwap(swap, by);
+    world.onRefusedSplit = (swap) => {
+      const record = this.records.get(recordsIn(swap)[0]!.id);
+      if (record?.state === "cancelled" && !record.group) {
+        world.occurred.add(`a cancel of a ${record.parentId ? "part" : "top"} beats a split`);
+      }
+      if (record?.state === "waiting" && record.group) world.occurred.add("a split beats a split");
+    };
   }
 
   check(holds: boolean, rule: number, violation: string): void {
@@ -103,6 +122,7 @@ export class Audit {
     const number = this.#lists.findIndex(({ partIds }) => partIds?.[0] === parts[0]!.id);
     const { owner, size } = this.#lists[number]!;
     this.check(owner.name === name, 3, `${name} joins the parts of ${owner.name}`);
+    if (this.#mayLackResults(this.#lists[number]!)) return;
     const seen = parts.map(({ state, result }) => `${state} ${result}`).join();
     const expected = Array.from({ length: size }, (_, n) => `done L${number}.${n}`).join();
     this.check(seen === expected, 3, `${name} joins [${seen}], not [${expected}]`);
@@ -134,10 +154,22 @@ export class Audit {
     return partIds.flatMap((partId) => [partId, ...this.descendantsOf(partId)]);
   }
 
+  /** Returns the job above a part that is no part itself, or else the id. */
+  topOf(id: string): string {
+    const parentId = this.records.get(id)?.parentId;
+    return parentId === undefined ? id : this.topOf(parentId);
+  }
+
   /** Returns a part's name, or else the id. */
   nameOf(id: string): string {
     if (this.records.get(id)?.parentId === undefined) return id;
     return [...this.#idsByName].find(([, other]) => other === id)?.[0] ?? id;
+  }
+
+  /** Returns true if a list's handler has a reason to run although a part is not done. */
+  #mayLackResults({ partIds }: List): boolean {
+    return this.allowsFailedParts &&
+      (this.hasBeenIdle || partIds!.some((partId) => this.#everFailedIds.has(partId)));
   }
 
   #descendsFromFailure(id: string | undefined): boolean {
@@ -166,16 +198,13 @@ export class Audit {
     return record?.group && this.#listsBySeed.get(record.group.seed);
   }
 
-  #checkSwap({ timers }: TimerSwap, by: string): void {
-    const writes = timers.filter(({ queue }) => queue.startsWith("jobs ")).map((entry) => ({
-      id: entry.id.slice(entry.queue.length + 1),
-      record: JSON.parse(decode(entry.data)) as StoredJob,
-    }));
+  #checkSwap(swap: TimerSwap, by: string): void {
+    const writes = recordsIn(swap);
     const [first, ...parts] = writes;
     if (first === undefined) return;
     const { id, record } = first;
     if (parts.length > 0) {
-      const messages = timers.map(({ data }) => decode(data)).join();
+      const messages = swap.timers.map(({ data }) => decode(data)).join();
       const numbers = [...messages.matchAll(/"list":(\d+)/g)].map((match) => Number(match[1]));
       // A nested parent's own message names an earlier list.
       this.#checkSplit(id, record, Math.max(...numbers), parts.map((part) => part.id));
@@ -193,6 +222,8 @@ export class Audit {
     this.check(partIds.length === list.size, 2, `only some parts of ${name} are stored`);
     const isSecondList = this.#listOfStart.get(id)?.owner.name === name;
     this.check(!isSecondList, 2, `${name} stores a second list, L${number}`);
+    const isCancelled = this.records.get(id)?.state === "cancelled";
+    this.check(!isCancelled, 5, `${name} is cancelled, but stores L${number}`);
     list.partIds = partIds.toSorted();
     list.partIds.forEach((partId, index) => this.#idsByName.set(`L${number}.${index}`, partId));
     this.#listsBySeed.set(record.group!.seed, list);
@@ -217,10 +248,17 @@ export class Audit {
         (record.state === "cancelled" && this.#isReplaced(id));
       this.check(isKept, 1, `${name} was ${old.state}, and is ${record.state}`);
     }
+    if (list && oldList === list && old.renewedAtMs !== record.renewedAtMs) {
+      this.#world.occurred.add(`renewal at depth ${list.owner.depth}`);
+    }
     if (list && record.state === "done" && old.state !== "done") {
       const states = list.partIds!.map((partId) => this.records.get(partId)!.state);
       const areDone = states.every((state) => state === "done");
-      this.check(areDone, 3, `${name} is done, but its parts are ${states}`);
+      this.check(
+        areDone || this.#mayLackResults(list),
+        3,
+        `${name} is done, but its parts are ${states}`,
+      );
       const { result } = record;
       this.check(result === list.owner.name, 1, `${list.owner.name} has the result ${result}`);
     }

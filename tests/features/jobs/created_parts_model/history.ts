@@ -1,5 +1,5 @@
 /**
- * Plays one seed of `created_parts_model_test.ts`, in three phases:
+ * Plays a history of some minutes for `created_parts_model_test.ts`, in three phases:
  *
  * 1. Publishers and an operator act at random, while the world injects faults.
  * 2. The faults stop. Every job must end, and leave nothing behind.
@@ -20,31 +20,17 @@ const BRANCH = "urn:babel:docs:branch";
 const LEAF = "urn:babel:docs:leaf";
 const IDS = ["a", "b"];
 const MAX_DEPTH = 3;
-/** A margin for leases, backoffs and deferrals. A parent that hangs waits for seven days. */
-const SETTLE_WITHIN_MS = 30 * 60_000;
-const STEP_MS = 10_000;
 
-export interface Outcome extends Pick<World, "occurred" | "log"> {
-  readonly violations: readonly string[];
-}
-
-export async function playSeed(seed: number): Promise<Outcome> {
-  const world = new World(seed);
-  // Ids decide the order of timers that are due together, so they must follow from the seed too.
-  Object.defineProperty(crypto, "randomUUID", { value: () => world.uuid(), configurable: true });
-  try {
-    const violations = await new History(world).play();
-    return { violations, occurred: world.occurred, log: world.log };
-  } finally {
-    Reflect.deleteProperty(crypto, "randomUUID");
-  }
-}
-
-class History {
+export class History {
   readonly #world: World;
   readonly #audit: Audit;
   readonly #publisher: Process;
   readonly #operator: Process;
+  /**
+   * Cancels parts with a clock that is behind, so a cancel's time does not stop their messages, and
+   * only the state does. The manual allows a reused id to go wrong then, but parts reuse no id.
+   */
+  readonly #laggingOperator: Process;
   readonly #workers: Process[] = [];
   readonly #marks: InMemoryStore | undefined;
   readonly #concurrency: number;
@@ -58,6 +44,7 @@ class History {
     this.#audit = new Audit(world);
     this.#publisher = world.spawn("publisher");
     this.#operator = world.spawn("operator");
+    this.#laggingOperator = world.spawn("lagging operator", { lagMs: 10 * 60_000 });
     this.#marks = world.pick(true, false) ? new InMemoryStore({ clock: world.clock }) : undefined;
     this.#concurrency = world.pick(1, 1, 4);
     this.#failureRate = world.pick(0, 0.05, 0.15, 0.15);
@@ -71,7 +58,7 @@ class History {
     world.occurred.add(setup).add(this.#marks ? "idempotent" : "not idempotent");
     world.note(`${workerCount} × ${this.#concurrency} slots, idempotent: ${!!this.#marks}`);
 
-    await this.#advanceUntil(Promise.all(IDS.map((id) => this.#act(id))));
+    await this.#world.advanceUntil(Promise.all(IDS.map((id) => this.#act(id))));
 
     world.hasFaults = false;
     world.note("the faults stop");
@@ -80,28 +67,15 @@ class History {
 
     if (this.#audit.violations.length === 0) await this.#recover();
 
-    const living = [...this.#workers, this.#publisher, this.#operator].filter((one) => !one.isDead);
-    await this.#advanceUntil(Promise.all(living.map(({ bq }) => bq.close())));
+    await world.stop([...this.#workers, this.#publisher, this.#operator, this.#laggingOperator]);
     await world.broker.close();
     return this.#audit.violations;
-  }
-
-  async #advanceUntil(work: Promise<unknown>): Promise<void> {
-    const { clock } = this.#world;
-    const giveUpAtMs = clock.now() + SETTLE_WITHIN_MS;
-    let hasEnded = false;
-    work.catch(() => {}).then(() => hasEnded = true);
-    while (!hasEnded) {
-      if (clock.now() > giveUpAtMs) throw new Error("A call of a client never returned");
-      await clock.advance(STEP_MS);
-    }
-    await work;
   }
 
   #startWorker(): void {
     const world = this.#world;
     const audit = this.#audit;
-    const worker = world.spawn("worker", () => this.#startWorker());
+    const worker = world.spawn("worker", { onDeath: () => this.#startWorker() });
     const work = async (step: string, task: Task, ctx: JobContext): Promise<void> => {
       await worker.mayDie(`in ${step}`, 0.02);
       world.note(`${worker.name} runs ${step} of ${task.name}, attempt ${ctx.attempt}`);
@@ -123,11 +97,25 @@ class History {
     worker.jobs.handle<Task>(LEAF, handler("a leaf")).handle<Task>(BRANCH, handler("a join"), {
       after: async (task, ctx) => {
         await work("after", task, ctx);
+        await this.#raceWithSplit(worker, ctx);
         return this.#buildList(task, ctx.messageId);
       },
     });
     this.#workers.push(worker);
     void worker.bq.run({ concurrency: this.#concurrency });
+  }
+
+  /** Sometimes lets a duplicate or a cancel reach the job between its `after` and its split. */
+  async #raceWithSplit(worker: Process, { queue, delivery, messageId }: JobContext): Promise<void> {
+    const world = this.#world;
+    if (world.injects("duplicate during after", 0.15)) {
+      await world.broker.publishRaw(queue, delivery.body);
+      await worker.clock.sleep(world.pick(600, 2_500, 4_000));
+    } else if (world.injects("cancel during after", 0.08)) {
+      void world.track(this.#cancel(messageId, this.#audit.topOf(messageId)));
+      // The split must begin before the worker's polling notices the cancel.
+      await worker.clock.sleep(world.pick(1, 20, 100));
+    }
   }
 
   /** Returns a new list at each call, even for the same task. */
@@ -197,8 +185,9 @@ class History {
 
   #cancel(id: string, rootId: string): Promise<void> {
     this.#cancelledIds.add(rootId);
+    const { jobs } = id === rootId ? this.#operator : this.#laggingOperator;
     return this.#repeat(`the cancel of ${this.#audit.nameOf(id)}`, async () => {
-      if (await this.#operator.jobs.cancel(id)) {
+      if (await jobs.cancel(id)) {
         this.#world.occurred.add(id === rootId ? "cancel" : "cancel of a part");
       }
       this.#audit.checkCancel(id);
@@ -229,12 +218,9 @@ class History {
 
   /** Waits until all jobs have ended, and no message or timer is left. */
   async #settle(): Promise<void> {
-    const world = this.#world;
-    const giveUpAtMs = world.clock.now() + SETTLE_WITHIN_MS;
-    const isBusy = async (): Promise<boolean> =>
-      world.hasBackgroundWork || this.#audit.unfinishedIds().length > 0 ||
-      (await this.#findLeftovers()).length > 0;
-    while (world.clock.now() < giveUpAtMs && await isBusy()) await world.clock.advance(STEP_MS);
+    await this.#world.advanceWhile(async () =>
+      this.#audit.unfinishedIds().length > 0 || (await this.#findLeftovers()).length > 0
+    );
     this.#audit.checkEnded();
     const leftovers = await this.#findLeftovers();
     this.#audit.check(leftovers.length === 0, 6, `left behind: ${leftovers}`);
@@ -276,7 +262,7 @@ class History {
       stateOf(id) === "failed" && !audit.descendantsOf(id).map(stateOf).includes("cancelled")
     );
     if (failedIds.length === 0) return;
-    await this.#advanceUntil(Promise.all(failedIds.map((id) => this.#retry(id))));
+    await this.#world.advanceUntil(Promise.all(failedIds.map((id) => this.#retry(id))));
     await this.#settle();
     for (const id of failedIds) {
       audit.check(

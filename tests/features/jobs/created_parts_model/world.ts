@@ -14,6 +14,9 @@ import { markFull, type Subscription } from "@bq/core/transport";
 
 /** Longer than the timeout of a store call, so a write can land after its caller has given up. */
 export const STALL_MS = 7_000;
+/** A margin for leases, backoffs and deferrals. A parent that hangs waits for seven days. */
+const SETTLE_WITHIN_MS = 30 * 60_000;
+const STEP_MS = 10_000;
 
 /** A client in a process of its own. A dead process never runs again, and cleans nothing up. */
 export interface Process {
@@ -28,6 +31,9 @@ export interface Process {
 
 const forever = (): Promise<never> => new Promise(() => {});
 
+/** A split writes a record, the parent's timer, and a record and a timer for each part. */
+const isSplit = ({ timers }: TimerSwap): boolean => timers.length >= 4;
+
 export class World {
   readonly clock: FakeClock = fakeClock();
   readonly store: MemoryCompanionStore = new MemoryCompanionStore();
@@ -37,6 +43,8 @@ export class World {
   hasFaults = true;
   /** Called with each swap that the store has applied. */
   onSwap: (swap: TimerSwap, by: string) => void = () => {};
+  /** Called with each split that the store has refused, because the job's record had changed. */
+  onRefusedSplit: (swap: TimerSwap) => void = () => {};
   onDelivery: (body: Uint8Array) => void = () => {};
   readonly #broker = new MemoryStore();
   /** A client without a companion or faults, which acts as the broker when it duplicates. */
@@ -85,24 +93,54 @@ export class World {
     this.log.push(`${(this.clock.elapsed() / 1_000).toFixed(3)} ${text}`);
   }
 
-  get hasBackgroundWork(): boolean {
-    return this.#background.size > 0;
+  /** Advances the clock until a call of a client has returned. */
+  async advanceUntil(work: Promise<unknown>): Promise<void> {
+    const giveUpAtMs = this.clock.now() + SETTLE_WITHIN_MS;
+    let hasEnded = false;
+    work.catch(() => {}).then(() => hasEnded = true);
+    while (!hasEnded) {
+      if (this.clock.now() > giveUpAtMs) throw new Error("A call of a client never returned");
+      await this.clock.advance(STEP_MS);
+    }
+    await work;
   }
 
-  #track<T>(work: Promise<T>): Promise<T> {
+  /** Advances the clock while there is background work or `isBusy` says so, within a limit. */
+  async advanceWhile(isBusy: () => Promise<boolean>): Promise<void> {
+    const giveUpAtMs = this.clock.now() + SETTLE_WITHIN_MS;
+    while (this.clock.now() < giveUpAtMs && (this.#background.size > 0 || await isBusy())) {
+      await this.clock.advance(STEP_MS);
+    }
+  }
+
+  /** Closes the clients of the processes that are still alive. */
+  stop(processes: readonly Process[]): Promise<void> {
+    const living = processes.filter(({ isDead }) => !isDead);
+    return this.advanceUntil(Promise.all(living.map(({ bq }) => bq.close())));
+  }
+
+  /** Registers background work, which `advanceWhile` waits for. */
+  track<T>(work: Promise<T>): Promise<T> {
     const tracked = work.finally(() => this.#background.delete(tracked));
     this.#background.add(tracked);
     return tracked;
   }
 
-  /** Starts a process. Only one that has `onDeath`, which is a worker, can be killed. */
-  spawn(role: string, onDeath?: () => void): Process {
+  /**
+   * Starts a process. Only one that has `onDeath`, which is a worker, can be killed.
+   *
+   * @param lagMs How far the process's clock is behind.
+   */
+  spawn(
+    role: string,
+    { onDeath, lagMs = 0 }: { onDeath?: () => void; lagMs?: number } = {},
+  ): Process {
     const name = `${role}${++this.#processCount}`;
     const transport = memory({ store: this.#broker, leaseMs: 10_000 });
     const subscriptions: Subscription[] = [];
     let isDead = false;
     const clock: Clock = {
-      now: this.clock.now,
+      now: () => this.clock.now() - lagMs,
       elapsed: this.clock.elapsed,
       // Whole milliseconds, as `Date.now` has them. Jitter would otherwise add fractions.
       sleep: (ms, signal) =>
@@ -154,7 +192,7 @@ export class World {
           this.onDelivery(body);
           if (!this.injects("duplicate", 0.05 * this.#rates.duplicate)) continue;
           const delay = this.clock.sleep(this.pick(1, 1, 300, 3_000, 20_000));
-          void this.#track(delay.then(() => this.broker.publishRaw(queue, body)));
+          void this.track(delay.then(() => this.broker.publishRaw(queue, body)));
         }
         return deliveries;
       },
@@ -177,13 +215,11 @@ export class World {
         const member = store[name];
         if (typeof member !== "function") return member;
         return async (...args: unknown[]) => {
-          // A record, the parent's timer, and a record and a timer for each part.
-          const isSplit = name === "swap" &&
-            (args[0] as TimerSwap[]).some(({ timers }) => timers.length >= 4);
-          const call = isSplit ? "split" : "store call";
-          const weight = isSplit ? 10 : name === "swap" ? 2 : 0.5;
+          const hasSplit = name === "swap" && (args[0] as TimerSwap[]).some(isSplit);
+          const call = hasSplit ? "split" : "store call";
+          const weight = hasSplit ? 10 : name === "swap" ? 2 : 0.5;
           await mayDie(`before a ${call}`, 0.003 * weight);
-          const answer = await this.#track(this.#call(by, name, args, call, weight));
+          const answer = await this.track(this.#call(by, name, args, call, weight));
           await mayDie(`after a ${call}`, 0.003 * weight);
           return answer;
         };
@@ -224,6 +260,7 @@ export class World {
     if (method === "swap") {
       for (const [index, swap] of (args[0] as TimerSwap[]).entries()) {
         if ((answer as boolean[])[index]) this.onSwap(swap, by);
+        else if (isSplit(swap)) this.onRefusedSplit(swap);
       }
     }
     await travel();

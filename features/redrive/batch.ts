@@ -51,6 +51,14 @@ export interface Step {
   readonly action?: Move | "drop";
 }
 
+/**
+ * Runs just before a batch's moves are published. The function that it returns runs just after,
+ * with the deliveries whose copy the broker has confirmed.
+ */
+export type BeforeMoves = (
+  moves: readonly (Move & Step)[],
+) => Promise<((sent: ReadonlySet<Delivery>) => Promise<void>) | undefined>;
+
 /** The settings of a pass. */
 export interface Pass<S extends Step> extends HoldOptions {
   /** Returns a step for each delivery. If it rejects, the whole batch is left unchanged. */
@@ -61,6 +69,7 @@ export interface Pass<S extends Step> extends HoldOptions {
    * because it may be waiting for a user's `select` filter that never returns.
    */
   readonly decideWrites?: boolean | undefined;
+  readonly beforeMoves?: BeforeMoves | undefined;
   /** Maximum number of messages moved or dropped per second. */
   readonly rate: number;
   /** True for an in-place pass, false for a receiving pass. */
@@ -231,11 +240,15 @@ async function moveBatch<S extends Step>(
   const moves = steps.flatMap(({ delivery, action }) =>
     typeof action === "object" ? [{ delivery, ...action }] : []
   );
+  const afterMoves = moves.length === 0
+    ? undefined
+    : await pass.beforeMoves?.(moves).catch((error) => void errors.push(error));
   const movesByTarget = Map.groupBy(moves, ({ to }) => to);
   await Promise.all(
     [...movesByTarget].map(([queue, group]) => publishCopies(queue, group.map(toRedrivenCopy))),
   );
   const moved = new Set(removable);
+  await afterMoves?.(moved).catch((error) => errors.push(error));
   const dropped = steps.filter(({ action }) => action === "drop").map(({ delivery }) => delivery);
   for (const delivery of dropped) removable.add(delivery);
   if (!pass.inPlace) {

@@ -115,6 +115,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "groups.ts",
     "record_format.ts",
     "record_store.ts",
+    "redriving.ts",
     "retrying.ts",
     "split_messages.ts",
   ],

@@ -16,7 +16,7 @@ const MAX_PASSES = 3;
 
 export interface PassOptions
   extends
-    Pick<Pass<Step>, "decide" | "decideWrites" | "rate" | "inPlace" | "stop">,
+    Pick<Pass<Step>, "decide" | "decideWrites" | "beforeMoves" | "rate" | "inPlace" | "stop">,
     Pick<Look, "onWholeQueue"> {
   /** Number of ready messages on the broker, up to and including the plan's last message. */
   readonly lastPosition: number;

@@ -18,6 +18,7 @@ import { ParsedMessage } from "../model/message.ts";
 import type { Write } from "../model/plan.ts";
 import { passesOver } from "./passes.ts";
 import { createRefMatcher, type Extent, type Writer } from "./plan_scan.ts";
+import { trackRedrivenJobs } from "./redriven_jobs.ts";
 
 /** The messages of a plan that `apply` has yet to find. */
 class PlannedMessages {
@@ -101,6 +102,7 @@ export function createWrite(
     };
     const batches = passesOver(bq, source, {
       decide,
+      beforeMoves: trackRedrivenJobs(bq, source.queue),
       rate,
       inPlace,
       stop,

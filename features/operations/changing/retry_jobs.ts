@@ -54,8 +54,8 @@ const OPTION_CHECKS = {
 
 /**
  * Plans to run failed jobs again, each from its latest dead letter. A parent is retried together
- * with its failed parts, to any depth. Unlike a redrive, a retry makes each job `waiting`
- * immediately. Jobs that are waiting, running, done or cancelled are left alone.
+ * with its failed parts, to any depth. Each job is `waiting` immediately. Unlike a redrive, a
+ * retry leaves alone jobs that are waiting, running, done or cancelled.
  *
  * @param bq A client with a companion.
  * @param options At least one of `id`, `urn`, `queue` and `where`. A job must match all that you
@@ -150,7 +150,7 @@ export async function planRetryJobs(
     : retries.flatMap(({ letter }) => letter.fullMessage ?? []).slice(0, SAMPLE_SIZE);
   const [firstSource = bq.internals.deadLetterQueueOf(bq.internals.queue)] = letters.sources;
   const source = retries[0]?.letter.source ?? firstSource;
-  const review = new Review(bq, { source, signal: browseOptions.signal });
+  const review = new Review(bq, { source, knowsTargets: true, signal: browseOptions.signal });
   const countByTarget = new Map<string, number>();
   for (const letter of letters.all) {
     const retry = choice.taken.get(letter);
@@ -247,8 +247,8 @@ async function findQueuesInRecords(
 function noQueueListWarning({ transport }: BabelQueue): string {
   return `'${transport.name}' cannot list queues here, so only queues with records of failed or ` +
     "waiting jobs were searched. A failed job's record expires after 'keepFailedMs' (an option " +
-    "of Jobs), so the dead letters of older jobs may have been missed. To find those dead " +
-    "letters, specify the queue with --queue or the option 'queue'.";
+    "of Jobs, seven days by default), so the dead letters of older jobs may have been missed. " +
+    "To find those dead letters, specify the queue with --queue or the option 'queue'.";
 }
 
 /** Warns if the job that the user named cannot be retried, or has no record. */
@@ -261,8 +261,8 @@ function namedJobWarnings(
   if (retry !== undefined && retry.record === undefined) {
     return [
       `'${id}' has no job record, so its state is unknown, and the job may already have ` +
-      "succeeded. If the message is not a job, use 'bq dlq redrive' instead. To keep the " +
-      "records of failed jobs longer in future, raise the Jobs option 'keepFailedMs'.",
+      "succeeded. If the message is not a job, use 'bq dlq redrive' instead. A failed " +
+      "job's record is kept for the Jobs option 'keepFailedMs', seven days by default.",
     ];
   }
   if (record !== undefined && record.state !== "failed") {
@@ -273,8 +273,10 @@ function namedJobWarnings(
     record === undefined
       ? `No matching job or dead letter has the id '${id}'.`
       : `Job '${id}' has no dead letter to retry, so the job stays failed. If the dead letter ` +
-        "was dropped, or the worker does not set 'deadLetter', the job's data is lost. Publish " +
-        "the job again to run it.",
+        "was redriven or edited, its message may still be queued, and publishing the job again " +
+        "would run it twice. Look for the message with 'bq trace'. If the dead letter was " +
+        "dropped, or the worker does not set 'deadLetter', the job's data is lost, and you must " +
+        "publish the job again to run it.",
   ];
 }
 

@@ -11,9 +11,9 @@ import { tryOptionalQuery } from "../model/location.ts";
 import { hasCompanion } from "../reading/timers.ts";
 
 const JOBS_NOTE =
-  "Some of these messages are jobs. A redrive runs jobs regardless of their state, and a failed " +
-  "job is still listed as 'failed' until a worker starts it again. To run only the failed jobs, " +
-  "and mark them as 'waiting' immediately, use 'bq jobs retry' instead.";
+  "Some of these messages are jobs. A redrive runs jobs regardless of their state. A failed " +
+  "parent or part is still listed as 'failed' until a worker starts it again. To run only the " +
+  "failed jobs, together with their failed parts, use 'bq jobs retry' instead.";
 
 /** Returns the note if a moved message is a job. The note is optional, so lookups may fail. */
 export async function retryNotes(

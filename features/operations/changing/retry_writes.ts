@@ -15,6 +15,7 @@ import { HEADER_REPLAY_BYPASS } from "../../../core/headers.ts";
 import { resetForRedrive } from "../../../core/splice.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import type { Delivery } from "../../../transports/kit/transport.ts";
+import type { Link } from "../../companion/link.ts";
 import type { StoredTimer } from "../../companion/store/store.ts";
 import { dropTimers } from "../../companion/timer_changes.ts";
 import { publishDue } from "../../companion/timers/publish_due.ts";
@@ -22,7 +23,7 @@ import { copyOfDelivery, decodeTimer, type Timer } from "../../companion/timers/
 import { Groups } from "../../jobs/groups.ts";
 import type { Records } from "../../jobs/record_store.ts";
 import { isSameFailure, retryJob, SEND_WITHIN_MS } from "../../jobs/retrying.ts";
-import { isInPlaceTooCostly, type Step } from "../../redrive/batch.ts";
+import { isInPlaceTooCostly, type Move, type Step } from "../../redrive/batch.ts";
 import { PeekedDelivery, removesInPlace, Source } from "../../redrive/source.ts";
 import { digest } from "../model/message.ts";
 import type { Advance } from "../model/plan.ts";
@@ -151,6 +152,8 @@ export class RetryWriter {
     const toSend: { delivery: Delivery; queue: string; timer: StoredTimer }[] = [];
     const storeRetry = async (delivery: Delivery, retry: Retry): Promise<void> => {
       const { letter: { id, urn, bodyDigest, failedAtMs }, record, queue, isLeftover } = retry;
+      const { copyFor } = retry.letter.stored;
+      const move = { to: queue, body: delivery.body, marker: "", copyFor };
       const result = isLeftover
         ? await this.#dropLeftoverTimer(retry)
         : await retryJob(this.#records, this.#groups, {
@@ -158,7 +161,7 @@ export class RetryWriter {
           urn,
           queue,
           seenFailure: record,
-          message: this.#buildMessage(delivery, retry),
+          message: toResentMessage(this.#records.link, delivery, move),
           retried: { digest: bodyDigest, failedAtMs },
         }, matches);
       // If the result is a timer, its message must be sent before the dead letter is removed. If
@@ -210,28 +213,30 @@ export class RetryWriter {
     const timer = record!.attempt > 0 && await this.#records.readTimer(record!.timerId!);
     if (timer) await dropTimers(this.#records.link, [{ ...timer, dueAtMs: 0 }]);
   }
+}
 
-  #buildMessage(
-    delivery: Delivery,
-    { queue, letter: { stored: { copyFor } } }: Retry,
-  ): Timer["message"] {
-    const copy = copyOfDelivery(delivery, queue, this.#bq.transport.forCompanion);
-    const { key, timer } = copy;
-    const { [HEADER_REPLAY_BYPASS]: _replayMarker, ...headers } = copy.headers ?? {};
-    // A peeked message (`PeekedDelivery`) reports a missing key as null, which must not be copied.
-    const hasKey = key !== undefined && !(delivery instanceof PeekedDelivery && key === null);
-    return {
-      body: resetForRedrive(delivery.body),
-      headers,
-      ...(hasKey && { key }),
-      timer: {
-        ...(copyFor && { copyFor }),
-        ...(timer?.properties && { properties: timer.properties }),
-        // Use a new write id, because a broker that detects duplicates may remember `meta.id`.
-        writeId: this.#records.link.writer.nextId(),
-      },
-    };
-  }
+/** Returns a dead letter's message as a timer stores it, to be sent to the queue `to`. */
+export function toResentMessage(
+  { host, writer }: Link,
+  delivery: Delivery,
+  { to, body, marker, copyFor }: Move & { readonly copyFor: string | undefined },
+): Timer["message"] {
+  const copy = copyOfDelivery(delivery, to, host.transport.forCompanion);
+  const { key, timer } = copy;
+  const { [HEADER_REPLAY_BYPASS]: _oldMarker, ...headers } = copy.headers ?? {};
+  // A peeked message (`PeekedDelivery`) reports a missing key as null, which must not be copied.
+  const hasKey = key !== undefined && !(delivery instanceof PeekedDelivery && key === null);
+  return {
+    body: resetForRedrive(body),
+    headers: { ...headers, ...(marker !== "" && { [HEADER_REPLAY_BYPASS]: marker }) },
+    ...(hasKey && { key }),
+    timer: {
+      ...(copyFor && { copyFor }),
+      ...(timer?.properties && { properties: timer.properties }),
+      // Use a new write id, because a broker that detects duplicates may remember `meta.id`.
+      writeId: writer.nextId(),
+    },
+  };
 }
 
 /** Pairs deliveries with their planned retries, and removes those from `pendingByDigest`. */

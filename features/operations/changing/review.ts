@@ -37,6 +37,8 @@ export interface ReviewOptions {
   readonly source?: string;
   /** The target queue, if the user named one. */
   readonly toQueue?: string | undefined;
+  /** True if the targets do not come from the messages, which may name the wrong queue. */
+  readonly knowsTargets?: boolean;
   /** True to send the messages to every group, not only to the group in which they failed. */
   readonly everyGroup?: boolean | undefined;
   readonly signal: AbortSignal | undefined;
@@ -162,7 +164,9 @@ export class Review {
       consumersByTarget.set(target, await this.#checkTarget(survey, target, warnings));
     }
     const queues = [...consumersByTarget.keys()].slice(0, MAX_SURVEYED);
-    if (source !== undefined && this.#options.toQueue === undefined) {
+    if (
+      source !== undefined && this.#options.toQueue === undefined && !this.#options.knowsTargets
+    ) {
       warnings.push(...await fanOutWarnings(bq, source, queues, signal));
     }
     const readStatuses = (signal: AbortSignal) => statuses(bq, { queues, signal, cheap: true });

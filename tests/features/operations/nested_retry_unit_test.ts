@@ -6,7 +6,7 @@
  * @level unit
  */
 
-import { planDrop, planSendTimers } from "@bq/core/operations";
+import { planDrop, planRetryJobs, planSendTimers } from "@bq/core/operations";
 import assert from "node:assert/strict";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -191,3 +191,14 @@ bookTest("a retry skips another consumer group's dead letter with the book's id"
   const { count, skipped } = await books.planRetry({ id: "b" });
   assert.deepEqual({ count, skipped }, { count: FAILED_JOBS.length, skipped: { otherJob: 1 } });
 });
+
+test("on a broker that can fan out, a retry does not doubt the queues of a book's pages", () =>
+  withJobs({}, async (fixture) => {
+    await new Books(fixture).failBook();
+    const { count, warnings } = await planRetryJobs(fixture.bq, { id: "b" });
+    assert.deepEqual({ count, warnings }, { count: 3, warnings: [] });
+  }, (transport) => {
+    // This is how `features/redrive/fan_out.ts` recognizes SQS and Service Bus.
+    const policy = { ...transport.policy, originalQueue: "received" };
+    return Object.assign(transport, { policy });
+  }));

@@ -40,8 +40,8 @@ export const MAY_MISS_OLD_JOBS: string =
 
 /** Explains why old failures are missing from a list. The caller completes the sentence. */
 export const FAILURES_EXPIRE: string =
-  "A failed job is listed only until its record expires (the workers' keepFailedMs option, one " +
-  "hour by default). To find older failures, list the dead letters";
+  "A failed job is listed only until its record expires (the workers' keepFailedMs option, " +
+  "seven days by default). To find older failures, list the dead letters";
 
 /** Reports that a search found nothing. `isOnlyPage` is false if there are other pages. */
 export function noneFound(
@@ -73,7 +73,7 @@ export const LIST_INCOMPLETE: string =
 /** The likely reason why a job id was not found. */
 export const NO_RECORD: string =
   "it has no record in these queues. If the job has finished, its record may have expired (after " +
-  "one hour by default; see the Jobs options keepMs and keepFailedMs)";
+  "an hour by default, or seven days if it failed; see the Jobs options keepMs and keepFailedMs)";
 
 /** Returns true if the job has not finished, and so can be cancelled. */
 export function isUnfinished({ state }: FoundJob): boolean {

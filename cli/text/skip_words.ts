@@ -36,9 +36,8 @@ const JOB_RETRY_EXPLANATIONS: Explanations = {
   cancelled: "the job was cancelled",
   older: "the job has since failed again, and only its latest dead letter is retried",
   noRecord:
-    "the message is not a job, or the job's record has expired. To retry a job whose record has " +
-    "expired, specify its id. To keep future records longer, raise the Jobs option " +
-    "'keepFailedMs'",
+    "the message is not a job, or the job's record has expired (after 'keepFailedMs', seven " +
+    "days by default). To retry a job whose record has expired, specify its id",
   otherJob: "the id now belongs to a job with a different queue, URN or consumer group",
   otherGroup:
     "the job failed in another consumer group or subscription; to retry the job, connect with " +

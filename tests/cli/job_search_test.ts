@@ -135,8 +135,8 @@ crewTest(
 crewTest(
   "jobs list prints a cursor at the read limit, and --after continues from it",
   async (crew) => {
-    await storeJobs(crew, jobIds(OVER_READ_LIMIT), { state: "done" });
-    // Parts are kept for a week, so the search reaches them only after the done jobs.
+    await storeJobs(crew, jobIds(OVER_READ_LIMIT), { state: "done" }, DAY_MS);
+    // Parts are kept for a week whatever `keepMs` is, so the search reaches them last.
     await storeJobs(crew, ["part"], {
       parentId: "p",
       urn: ORDER,
@@ -256,6 +256,18 @@ for (const { what, urn, count } of URN_FILTERS) {
     });
   }
 }
+
+crewTest(
+  "a failure with the default retention is listed before the done jobs are read",
+  async (crew) => {
+    await storeJobs(crew, jobIds(OVER_READ_LIMIT), { state: "done" });
+    const backlog = jobIds(2_000).map((id) => `old-${id}`);
+    await storeJobs(crew, backlog, { state: "waiting", updatedAtMs: Date.now() - DAY_MS });
+    await storeJobs(crew, ["broken"], {}, 7 * DAY_MS);
+    const { jobs } = await searchJobs(crew.client(), "failed");
+    assert.deepEqual(jobs.map(({ id }) => id), ["broken"]);
+  },
+);
 
 crewTest("the inspector's job list matches a shortened URN", async (crew) => {
   await storeJobs(crew, ["bill"], { state: "running", urn: "urn:babel:invoices:send" });

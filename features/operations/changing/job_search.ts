@@ -3,8 +3,9 @@
  *
  * The companion (the store alongside the broker) orders job records by expiry and has no index on
  * state, so a search may have to read every record. But expiry hints at state: unfinished and
- * cancelled jobs expire a week after they were last written or are due, and most other jobs expire
- * `keepMs` after they finish. To read the likeliest records first, a search:
+ * cancelled jobs expire a week after they were last written or are due, and so do failed jobs by
+ * default. Most done jobs expire `keepMs` after they finish. To read the likeliest records first, a
+ * search:
  *
  * 1. Picks a _border_: the expiry around which recent jobs in the wanted state are expected. For
  *    cancelled jobs it is the current time, because they are all read as one span.
@@ -29,7 +30,13 @@ import {
 } from "../../../internal/util/option_checks.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
-import { DEFAULT_KEEP_MS, expiryOf, isFinal, type JobRecord } from "../../jobs/record_format.ts";
+import {
+  DEFAULT_KEEP_MS,
+  expiryOf,
+  isFinal,
+  type JobRecord,
+  UNFINISHED_RETENTION_MS,
+} from "../../jobs/record_format.ts";
 import { Records } from "../../jobs/record_store.ts";
 import type { JobState } from "../../jobs/mod.ts";
 import { createUrnMatcher } from "../filter/term.ts";
@@ -85,7 +92,7 @@ const CHECKS = { queues: queueList, signal: abortSignal, urn: text, max: integer
 const CLOCK_SKEW_MS = 60_000;
 
 /**
- * The length of the _last-day span_. With a `keepMs` of up to a day, finished jobs expire within
+ * The length of the _last-day span_. With a `keepMs` of up to a day, done jobs expire within
  * it. An unfinished job falls in it only on its record's last day, so a search for unfinished jobs
  * reads this span last.
  */
@@ -182,32 +189,50 @@ async function estimateBorder(state: JobState, scan: JobScan, nowMs: number): Pr
   // `earliestRunningExpiry` is the earliest expiry of a record that its worker is still renewing.
   if (state === "running" || state === "retrying") return earliestRunningExpiry(nowMs);
   if (state === "cancelled") return nowMs;
-  let keepMs = Math.max(DEFAULT_KEEP_MS, await sampleRetention(nowMs, state, scan));
-  if (state === "failed") {
-    // With a longer `keepFailedMs`, the first page may hold only done jobs. Sample again past them.
-    keepMs = Math.max(keepMs, await sampleRetention(nowMs + keepMs + CLOCK_SKEW_MS, state, scan));
-  }
+  const keepMs = state === "failed"
+    ? await estimateFailedRetention(scan, nowMs)
+    : longestRetention((await sampleFinished(scan, nowMs)).filter((record) => {
+      if (state === "done") return record.state === "done";
+      // Failed jobs that are kept for a week lie among the waiting ones, so no border parts them.
+      return record.state !== "failed" || retentionOf(record) < UNFINISHED_RETENTION_MS;
+    }));
   const borderMs = Math.min(END_MS, nowMs + keepMs + CLOCK_SKEW_MS);
   if (state !== "waiting") return borderMs;
   return Math.min(Math.max(borderMs, nowMs + LAST_DAY_MS), earliestRunningExpiry(nowMs));
 }
 
+/** Estimates the workers' `keepFailedMs`. */
+async function estimateFailedRetention(scan: JobScan, nowMs: number): Promise<number> {
+  const sample = await sampleFinished(scan, nowMs);
+  // Failed jobs are usually kept longer, so the first page may hold only done jobs. Sample again
+  // past them.
+  sample.push(...await sampleFinished(scan, nowMs + longestRetention(sample) + CLOCK_SKEW_MS));
+  // The second page may hold only waiting jobs. Assume the default if no record shows an option.
+  const showsOption = sample.some((record) =>
+    record.state === "failed" || retentionOf(record) !== DEFAULT_KEEP_MS
+  );
+  return showsOption ? longestRetention(sample) : UNFINISHED_RETENTION_MS;
+}
+
 /**
- * Returns the longest retention in one page of records, or 0. Failed jobs can have their own
- * retention, so a search for done jobs samples only done records.
+ * Returns the records of one page whose retention depends on the workers' options. Others, such as
+ * those of unfinished jobs, are kept for a week whatever `keepMs` is.
  */
-async function sampleRetention(fromMs: number, state: JobState, scan: JobScan): Promise<number> {
-  let keepMs = 0;
+async function sampleFinished(scan: JobScan, fromMs: number): Promise<JobRecord[]> {
   for await (const page of scan.pages({ fromMs, untilMs: END_MS })) {
-    for (const { record } of page) {
-      if (record === undefined || (state === "done" && record.state !== "done")) continue;
-      // Ignore records that are kept for a week whatever `keepMs` is, such as unfinished jobs.
-      const usesKeepOptions = expiryOf(record, { keepMs: 0 }) === record.updatedAtMs;
-      if (usesKeepOptions) keepMs = Math.max(keepMs, record.expiresAtMs - record.updatedAtMs);
-    }
-    break;
+    return page.flatMap(({ record }) => record ?? [])
+      .filter((record) => expiryOf(record, { keepMs: 0 }) === record.updatedAtMs);
   }
-  return keepMs;
+  return [];
+}
+
+function retentionOf({ expiresAtMs, updatedAtMs }: JobRecord): number {
+  return expiresAtMs - updatedAtMs;
+}
+
+/** Returns at least the default of `keepMs`. */
+function longestRetention(records: readonly JobRecord[]): number {
+  return Math.max(DEFAULT_KEEP_MS, ...records.map(retentionOf));
 }
 
 /**

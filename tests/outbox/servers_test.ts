@@ -259,7 +259,7 @@ for (const { name, server, ignore } of MYSQL_SERVERS) {
   test(
     `mysqlStore() on ${name} works with the key index of release 0.2.0, and without secondary indexes`,
     async () => {
-      const { db, store, close } = await openOutbox("mysql2", server().url, "old");
+      const { db, client, store, close } = await openOutbox("mysql2", server().url, "old");
       try {
         await store.migrate();
         await db.execute(

@@ -615,7 +615,7 @@ for (const database of await clientsOfFile()) {
     assert.equal(getEventListeners(signal, "abort").length, 0);
   });
 
-  testOutbox("relays over a pool of one connection", async ({ db, outbox, store, bq }) => {
+  testOutbox("relays over a pool of one connection", async ({ db, client, outbox, store, bq }) => {
     await outbox.publish(autocommit(db), URN, {});
     const pool = new pg.Pool({ ...(client as pg.Pool).options, max: 1 });
     const relay = new OutboxRelay(bq, postgresStore(pool, { table: store.table }), FAST_RELAY);

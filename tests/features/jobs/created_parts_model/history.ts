@@ -12,8 +12,9 @@ import { NonRetriableError } from "@bq/core";
 import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 import type { JobContext, JobPart } from "@bq/core/jobs";
 import { planRedrive, planRetryJobs, type Report, search } from "@bq/core/operations";
+import { bytes } from "../../../fixtures/bytes.ts";
 import { Audit, type Task } from "./audit.ts";
-import { type Process, World } from "./world.ts";
+import type { Process, World } from "./world.ts";
 
 /** Jobs with this URN have `after`. */
 const BRANCH = "urn:babel:docs:branch";
@@ -106,10 +107,10 @@ export class History {
   }
 
   /** Sometimes lets a duplicate or a cancel reach the job between its `after` and its split. */
-  async #raceWithSplit(worker: Process, { queue, delivery, messageId }: JobContext): Promise<void> {
+  async #raceWithSplit(worker: Process, { queue, envelope, messageId }: JobContext): Promise<void> {
     const world = this.#world;
     if (world.injects("duplicate during after", 0.15)) {
-      await world.broker.publishRaw(queue, delivery.body);
+      await world.broker.publishRaw(queue, bytes(JSON.stringify(envelope)));
       await worker.clock.sleep(world.pick(600, 2_500, 4_000));
     } else if (world.injects("cancel during after", 0.08)) {
       void world.track(this.#cancel(messageId, this.#audit.topOf(messageId)));

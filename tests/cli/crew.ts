@@ -8,8 +8,9 @@
 
 import { BabelQueue, type BabelQueueOptions, memory, MemoryStore } from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
-import { eventually, test as plainTest } from "../fixtures/harness.ts";
+import { eventually } from "../fixtures/harness.ts";
 import { folderWithConfig, type Ran, runBq, type Surroundings } from "./command.ts";
+import { test } from "./inspector/site.ts";
 import { ORDER } from "./shop.ts";
 
 export const DAY_MS = 86_400_000;
@@ -95,9 +96,9 @@ export class Crew {
   }
 }
 
-/** Registers a test that gets a new crew, and closes the crew afterwards. */
+/** Registers a test that gets a new crew, and closes it and every inspector afterwards. */
 export function crewTest(name: string, run: (crew: Crew) => Promise<void>): void {
-  plainTest(name, async () => {
+  test(name, async () => {
     const crew = new Crew();
     await run(crew).finally(() => crew.close());
   });

@@ -18,20 +18,12 @@ import { findJob, type JobSearch, searchJobs } from "@bq/core/operations";
 import assert from "node:assert/strict";
 import { encodeRecord, expiryOf, type JobRecord } from "../../features/jobs/record_format.ts";
 import { assertExitCode, folderWithConfig, runBq, valuesIn } from "./command.ts";
-import { Crew, DAY_MS } from "./crew.ts";
-import { linksTo, test, visibleText, Visit } from "./inspector/site.ts";
+import { type Crew, crewTest, DAY_MS } from "./crew.ts";
+import { linksTo, visibleText, Visit } from "./inspector/site.ts";
 import { ORDER } from "./shop.ts";
 
 /** More records than one search reads. */
 const OVER_READ_LIMIT = 26_000;
-
-/** Registers a test with a new crew. The `test` from `site.ts` also closes the inspectors. */
-function crewTest(name: string, run: (crew: Crew) => Promise<void>): void {
-  test(name, async () => {
-    const crew = new Crew();
-    await run(crew).finally(() => crew.close());
-  });
-}
 
 function openInspector(crew: Crew, options: { readonly write?: boolean } = {}): Visit {
   return new Visit(options, memory(), { companion: crew.companion("inspector") });

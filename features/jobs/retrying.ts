@@ -14,7 +14,7 @@
  * - If a worker created the parts, they belong to one message (see `split_messages.ts`). A retry
  *   from any other message discards the group, so that the job creates its parts again.
  *
- * A retried job gets a full set of attempts, whereas a redriven job stays `failed` until it starts.
+ * A retried job gets a full set of attempts. For redriven jobs, see `redriving.ts`.
  * If a retry is interrupted, a dead letter that the broker itself created, as on Service Bus, can
  * remain. The operator must drop that dead letter when the job is done.
  *

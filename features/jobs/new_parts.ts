@@ -115,14 +115,16 @@ export class PartBuilder {
   }
 
   /**
-   * Returns the queue of a part that names none. If this client handles the parent on its queue, but
-   * not the part, then another service runs the part, and the worker here would dead-letter it.
+   * Returns the queue of a part that names none. That is its parent's, unless this client's handlers
+   * show that the part would be dead-lettered there: they cover only the parent on that queue, or
+   * the part only on the default queue.
    */
   #inheritedQueue(message: JobPart["message"], parent: PartOrigin): string {
     const client = this.#client;
     const urn = typeof message === "string" ? message : message?.urn;
-    const belongsToOtherService = client.handles(parent.urn, parent.queue) &&
-      !client.handles(urn, parent.queue);
-    return belongsToOtherService ? client.queue : parent.queue;
+    if (client.handles(urn, parent.queue)) return parent.queue;
+    const runsElsewhere = client.handles(parent.urn, parent.queue) ||
+      client.handles(urn, client.queue);
+    return runsElsewhere ? client.queue : parent.queue;
   }
 }

@@ -67,6 +67,13 @@ test("a part that its parent's worker does not handle keeps the default queue", 
     assert.deepEqual(await bodiesOf(bq, "paid.dlq"), []);
   }));
 
+test("a part that its publisher handles only on the default queue keeps that queue", () =>
+  withJobs({}, async ({ bq, jobs }) => {
+    jobs.handle(PAGE, () => {}, { queue: "default" });
+    await jobs.publish(DOCUMENT, {}, { queue: "paid", after: [{ message: PAGE, data: {} }] });
+    assert.match((await bodiesOf(bq, "default")).join(), new RegExp(PAGE));
+  }));
+
 test("a plain handler never runs a job, and the job runs once a worker tracks it", () =>
   withJobs({ retry: { baseMs: HOUR, jitter: "none" } }, async (fixture) => {
     let plainRuns = 0;

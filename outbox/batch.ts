@@ -20,6 +20,7 @@ import { BabelQueueError } from "../core/errors.ts";
 import { encodeUtf8 } from "../core/text.ts";
 import { asError } from "../core/thrown.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
+import { isJobRow, startJobRows } from "./job_rows.ts";
 import type { ResolvedRelayOptions } from "./relay_options.ts";
 import type { RelayStop } from "./relay_stop.ts";
 import {
@@ -127,7 +128,14 @@ export class BatchPublisher {
       return { ...outcome, toRelease: publishableRows.map(({ id }) => id) };
     }
     const send: SendRows = (rows) => this.#sendToQueue(rows, outcome, stop?.abandonBroker);
-    const allSent = this.#sendAll(publishableRows, outcome, send, maySend);
+    const { jobs: jobRows, messages: messageRows = [] } = Object.groupBy(
+      publishableRows,
+      (record) => isJobRow(record) ? "jobs" : "messages",
+    );
+    const allSent = Promise.all([
+      this.#sendAll(messageRows, outcome, send, maySend),
+      jobRows && this.#startJobs(jobRows, outcome, stop?.abandonBroker),
+    ]);
     try {
       while (!await this.#timer.settledWithin(allSent, MARK_INTERVAL_MS)) {
         await markFinishedRows(outcome);
@@ -238,25 +246,44 @@ export class BatchPublisher {
     }
     const isConnected = this.#client.connected();
     const failures: UnconfirmedRow[] = [];
-    let oldestMs = 0;
     rows.forEach((record, index) => {
       const result = results[index]!;
-      if (result.status === "confirmed") {
-        outcome.published.push(record.id);
-        oldestMs = Math.max(oldestMs, record.ageMs ?? 0);
-        return;
-      }
+      if (result.status === "confirmed") return;
       const { error } = result;
       const uncertain = result.status === "uncertain";
       // If the relay cancelled the publish in order to stop, the broker has not refused the row.
       const kind = uncertain || signal?.aborted ? "outage" : classifyFailure(error, isConnected);
       failures.push({ record, error, uncertain, kind });
     });
-    const [table, count] = [this.#table, rows.length - failures.length];
-    if (count > 0) {
-      this.#client.emit({ level: "info", type: "outboxPublished", table, count, oldestMs });
-    }
+    const confirmedRows = rows.filter((_, index) => results[index]!.status === "confirmed");
+    this.#recordPublished(confirmedRows, outcome);
     return failures;
+  }
+
+  /** Starts the jobs of rows. Each fails by itself, so none needs to be resent alone. */
+  async #startJobs(
+    rows: readonly OutboxRecord[],
+    outcome: Outcome,
+    signal: AbortSignal | undefined,
+  ): Promise<void> {
+    const failures = await startJobRows(this.#client, rows, this.#options.timeoutMs, signal);
+    for (const [index, failure] of failures.entries()) {
+      if (failure) {
+        this.#recordFailure({ ...failure, record: rows[index]!, uncertain: false }, outcome);
+      }
+    }
+    this.#recordPublished(rows.filter((_, index) => failures[index] === undefined), outcome);
+  }
+
+  #recordPublished(rows: readonly OutboxRecord[], outcome: Outcome): void {
+    if (rows.length === 0) return;
+    let oldestMs = 0;
+    for (const { id, ageMs = 0 } of rows) {
+      outcome.published.push(id);
+      oldestMs = Math.max(oldestMs, ageMs);
+    }
+    const [table, count] = [this.#table, rows.length];
+    this.#client.emit({ level: "info", type: "outboxPublished", table, count, oldestMs });
   }
 
   /** Returns true if a row is well-formed. Otherwise parks the row and returns false. */

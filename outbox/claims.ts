@@ -17,7 +17,7 @@ import type { SqlRow, SqlRunner } from "../internal/sql/mod.ts";
 import { queryStoreRows } from "../internal/sql/names.ts";
 import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
 import { checkRowFormat, indexNames, mysqlIndexes } from "./catalogue.ts";
-import { compareIds, toRecord } from "./columns.ts";
+import { compareIds, readText, toRecord } from "./columns.ts";
 import type { TableName } from "./schema.ts";
 import {
   type ChangePrefixes,
@@ -29,11 +29,17 @@ import {
   recordColumns,
   wholeMs,
 } from "./statements.ts";
-import type { OutboxRecord } from "./store.ts";
+import type { OutboxRecord, RowOfKey } from "./store.ts";
 import type { ClaimedRow, ClaimQueries, Window } from "./sweep.ts";
 
 /** On MySQL, two relays can select the same candidates. The loser then tries again. */
 const MAX_CLAIM_TRIES = 3;
+
+/**
+ * Deliberately roundabout: with a plain `status = 'pending'`, MariaDB sorts all rows of a key, and
+ * PostgreSQL may choose the other index.
+ */
+const IS_UNPUBLISHED_SQL = "status <> 'published' AND status IN ('pending', 'parked')";
 
 export interface ClaimedRecord extends ClaimedRow {
   readonly record: OutboxRecord;
@@ -106,6 +112,25 @@ export class Claims {
       },
       measure: (window, margin) => this.#prepareAndRun(() => this.#measureWindow(window, margin)),
     };
+  }
+
+  /** Reads the unpublished rows of a queue and key through the index that claims use for them. */
+  async rowsOfKey(queue: string, key: string): Promise<RowOfKey[]> {
+    // PostgreSQL rejects NUL in a text, so no row has such a key.
+    if (key.includes("\0")) return [];
+    const rows = await this.#prepareAndRun(() =>
+      queryStoreRows(
+        this.#db,
+        `SELECT ${this.#dialect.id} AS id, message_key, headers, last_error ` +
+          `FROM ${this.#table.quoted}${this.#hints.key} ` +
+          `WHERE queue = ? AND message_key = ? AND ${IS_UNPUBLISHED_SQL}`,
+        [queue, key],
+      )
+    );
+    // MySQL may ignore case and trailing spaces, so compare the keys again.
+    return rows.map((row) => ({ ...toRecord(row), lastError: readText(row["last_error"]) }))
+      .filter((row) => row.key === key)
+      .sort((a, b) => compareIds(a.id, b.id));
   }
 
   /** Runs an UPDATE or DELETE by id, restricted to pending rows. Returns how many it changed. */
@@ -287,9 +312,7 @@ export class Claims {
     const sameKey = this.#db.dialect === "postgres"
       ? `BETWEEN ${alias}.message_key AND ${alias}.message_key`
       : `= ${alias}.message_key`;
-    // Deliberately roundabout: with a plain `status = 'pending'`, MariaDB sorts all rows of the
-    // key, and PostgreSQL may choose the other index.
-    const statusCondition = "status <> 'published' AND status IN ('pending', 'parked')" +
+    const statusCondition = IS_UNPUBLISHED_SQL +
       (includeParked ? "" : " AND status <> 'parked'");
     return `(SELECT ${column} AS found_id FROM ${this.#table.quoted} same_key${hint} ` +
       `WHERE queue = ${alias}.queue AND message_key ${sameKey} AND ${statusCondition}${condition} ` +

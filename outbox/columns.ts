@@ -111,7 +111,7 @@ function readHeaders(value: unknown): Pick<OutboxDetails, "headers"> {
 }
 
 /** Reads a text column, which a client may return as bytes. NULL becomes `""`. */
-function readText(value: unknown): string {
+export function readText(value: unknown): string {
   if (isBytes(value)) return new TextDecoder().decode(value);
   return value === null || value === undefined ? "" : String(value);
 }

@@ -7,7 +7,7 @@
  */
 
 import { orderingUnitOf } from "./rows.ts";
-import type { OutboxDetails, OutboxRecord, OutboxStore } from "./store.ts";
+import type { OutboxDetails, OutboxRecord, OutboxStore, RowOfKey } from "./store.ts";
 
 interface Row {
   readonly id: string;
@@ -111,6 +111,14 @@ export class InMemoryOutboxStore implements OutboxStore {
       if (wasUnblocked) this.#unblockedRows.add(row);
     }
     return Promise.resolve();
+  }
+
+  /** @internal */
+  rowsOfKey(queue: string, key: string): Promise<readonly RowOfKey[]> {
+    const rows = [...this.#pendingRows].filter((row) =>
+      row.queue === queue && row.details.key === key
+    );
+    return Promise.resolve(rows.map(({ details, error }) => ({ ...details, lastError: error })));
   }
 
   /** Returns the number of pending rows. */

@@ -10,6 +10,7 @@ import type { Envelope } from "../core/envelope.ts";
 import { BabelQueueError } from "../core/errors.ts";
 import { Once } from "../core/once.ts";
 import { orUndefined } from "../core/thrown.ts";
+import type { ClientInternals, NewMessage } from "../runtime/api/internals.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import { isDefinition, type MessageDefinition, queueOf } from "../runtime/api/message.ts";
 import type { PublishOptions } from "../runtime/api/publish_options.ts";
@@ -22,6 +23,17 @@ import type {
   OutboxStatement,
   OutboxWriterStore,
 } from "./store.ts";
+
+/**
+ * Says how a message becomes a row.
+ *
+ * @internal
+ */
+export interface RowFormat {
+  /** Returns the queue and key of a row that is reserved before its message is ready. */
+  placeOf(): { readonly queue: string; readonly key: OutboxDetails["key"] };
+  encode(message: NewMessage): AllowUndefined<OutboxDetails> & { body: string; queue: string };
+}
 
 /**
  * Writes messages to the outbox. The client's definitions, plugins and codec apply as in `publish`,
@@ -93,30 +105,66 @@ export class Outbox {
     data: NoInfer<Input>,
     options?: PublishOptions,
   ): Promise<string> {
-    return await this.#neighbours.run(
-      this.#bq.internals.clock,
-      () =>
-        this.#publish(transaction, message as MessageDefinition<unknown, unknown>, data, options),
-    );
-  }
-
-  async #publish(
-    transaction: unknown,
-    message: string | MessageDefinition<unknown, unknown>,
-    data: unknown,
-    options: PublishOptions | undefined,
-  ): Promise<string> {
     // A custom store may take any value as its transaction, so check the message first.
     if (!isMessage(message) && isMessage(transaction)) {
       throw missingTransactionError("publish(transaction, message, data)");
     }
+    const format: RowFormat = {
+      placeOf: () => ({
+        queue: options?.queue ?? queueOf(message) ?? this.#bq.internals.queue,
+        key: options?.key,
+      }),
+      encode: (encoded) => ({ ...encoded, body: decoder.decode(encoded.body) }),
+    };
+    return await this["~publishAs"](format, transaction, message as Message, data, options);
+  }
+
+  /**
+   * Like `publish`, with a row of another format. `Jobs` writes its rows with it.
+   *
+   * @internal
+   */
+  "~publishAs"(
+    format: RowFormat,
+    transaction: unknown,
+    message: Message,
+    data: unknown,
+    options: PublishOptions | undefined,
+  ): Promise<string> {
+    return this.#neighbours.run(
+      this.#bq.internals.clock,
+      () => this.#publish(format, transaction, message, data, options),
+    );
+  }
+
+  /** @internal */
+  get "~client"(): ClientInternals {
+    return this.#bq.internals;
+  }
+
+  /**
+   * The store's method `rowsOfKey`, which a custom store lacks.
+   *
+   * @internal
+   */
+  get "~rowsOfKey"(): OutboxWriterStore["rowsOfKey"] {
+    return this.#store.rowsOfKey?.bind(this.#store);
+  }
+
+  async #publish(
+    format: RowFormat,
+    transaction: unknown,
+    message: Message,
+    data: unknown,
+    options: PublishOptions | undefined,
+  ): Promise<string> {
     let hasSaveStarted = false;
     let reservation: OutboxReservation | undefined;
     const messageIdPromise = this.#publishInto(
-      async ({ body, queue, key, headers, delayMs }) => {
+      async (encoded) => {
         hasSaveStarted = true;
-        const details = { key, headers, delayMs };
-        await this.#save(decoder.decode(body), queue, details, reservation ?? transaction);
+        const row = format.encode(encoded);
+        await this.#save(row.body, row.queue, row, reservation ?? transaction);
       },
       message,
       data,
@@ -126,7 +174,7 @@ export class Outbox {
     // transaction would end before the save, so reserve a placeholder row for `save` to fill in.
     // Ignore errors: `save` rejects an invalid transaction, and `publishInto` an invalid option.
     if (!hasSaveStarted) {
-      reservation = orUndefined(() => this.#reserveRow(transaction, message, options));
+      reservation = orUndefined(() => this.#reserveRow(transaction, format));
     }
     if (reservation === undefined) return await messageIdPromise;
     try {
@@ -193,7 +241,7 @@ export class Outbox {
   /** Publishes into the store. Even on `memory()`, a database must not get marked fields in clear. */
   #publishInto(
     write: StoreWrite,
-    message: string | MessageDefinition<unknown, unknown>,
+    message: Message,
     data: unknown,
     options: PublishOptions | undefined,
   ): Promise<string> {
@@ -202,12 +250,8 @@ export class Outbox {
     return this.#bq.internals.publishInto(storeWrite, message, data, options);
   }
 
-  #reserveRow(
-    transaction: unknown,
-    message: unknown,
-    options: PublishOptions = {},
-  ): OutboxReservation | undefined {
-    const { queue = queueOf(message) ?? this.#bq.internals.queue, key } = options;
+  #reserveRow(transaction: unknown, format: RowFormat): OutboxReservation | undefined {
+    const { queue, key } = format.placeOf();
     return this.#store.reserveRow?.(transaction, queue, key === undefined ? {} : { key });
   }
 
@@ -278,6 +322,8 @@ function omitUndefined({ key, headers, delayMs }: AllowUndefined<OutboxDetails>)
     ...(delayMs === undefined ? {} : { delayMs }),
   };
 }
+
+type Message = string | MessageDefinition<unknown, unknown>;
 
 type AllowUndefined<T> = { readonly [Name in keyof T]?: T[Name] | undefined };
 

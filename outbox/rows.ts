@@ -11,11 +11,13 @@ import { encodeUtf8 } from "../core/text.ts";
 import type { EncodedMessage } from "../runtime/api/internals.ts";
 import { causesOf, ownRefusalOf, refusalOf } from "../transports/kit/refusal_kinds.ts";
 import { isFullError } from "../transports/kit/rules.ts";
+import { isJobRow } from "./job_rows.ts";
 import type { OutboxRecord } from "./store.ts";
 
 /** Returns why a row can never be published, or undefined if the row is valid. */
 export function whyUnpublishable({ body, queue, broken }: OutboxRecord): string | undefined {
   if (broken !== undefined) return broken;
+  if (isJobRow({ queue, body })) return undefined;
   if (queue.trim() === "") return "the queue is blank";
   const parsed: unknown = orUndefined(() => JSON.parse(body));
   const isObject = typeof parsed === "object" && parsed !== null && !Array.isArray(parsed);

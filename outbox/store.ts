@@ -93,7 +93,20 @@ export interface OutboxWriterStore {
     queue: string,
     details: OutboxDetails,
   ): OutboxReservation | undefined;
+  /**
+   * Returns the pending and parked rows of a queue and key, oldest first. Jobs need it.
+   *
+   * @internal
+   */
+  rowsOfKey?(queue: string, key: string): Promise<readonly RowOfKey[]>;
 }
+
+/**
+ * A row that `rowsOfKey` has found. `lastError` is `""` if the row has not failed.
+ *
+ * @internal
+ */
+export type RowOfKey = Pick<OutboxDetails, "headers"> & { readonly lastError: string };
 
 /** A reserved row in a transaction. If the transaction is rolled back, `save` writes nothing. */
 export interface OutboxReservation {

@@ -188,7 +188,7 @@ export function inheritedCancelTime(
 }
 
 /** A first cancel sets only `updatedAtMs`. A repeated cancel or a restart sets `cancelledAtMs`. */
-function lastCancelTime(record: JobRecord | undefined): number | undefined {
+export function lastCancelTime(record: JobRecord | undefined): number | undefined {
   if (record?.state !== "cancelled") return record?.cancelledAtMs;
   return Math.max(record.updatedAtMs, record.cancelledAtMs ?? 0);
 }

@@ -17,6 +17,7 @@ import {
   oneOf,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
+import type { Outbox } from "../../outbox/mod.ts";
 import type { HandlerContext, MessageContext } from "../../runtime/api/context.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
@@ -24,6 +25,7 @@ import type { Middleware } from "../../runtime/api/plugin.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { Link } from "../companion/link.ts";
 import { cancelJob } from "./cancelling.ts";
+import { CommittedJobs, type JobView } from "./committed_jobs.ts";
 import { failJobOfMessage } from "./ending.ts";
 import { eraseJob } from "./erasing.ts";
 import { GroupPublisher } from "./group_publishing.ts";
@@ -32,11 +34,13 @@ import type { JobRoute } from "./handler_calls.ts";
 import { JobWorker, type RetryRules } from "./job_worker.ts";
 import { MessageEnds } from "./message_ends.ts";
 import { PartBuilder } from "./new_parts.ts";
-import { checkJobOptions } from "./option_checks.ts";
+import { checkJobOptions, checkOutbox } from "./option_checks.ts";
+import { writeRow } from "./outbox_rows.ts";
 import { PlainHandlerCheck } from "./plain_handlers.ts";
 import { JobPublisher } from "./publishing.ts";
 import { isUsableId, MAX_ID_LENGTH, type Retention, statusOf } from "./record_format.ts";
 import { Records } from "./record_store.ts";
+import { RowStarts } from "./row_starts.ts";
 import { snapshotOf, withSnapshots } from "./snapshot.ts";
 import type {
   AnyDefinition,
@@ -70,6 +74,9 @@ interface Services {
   readonly publisher: JobPublisher;
   readonly groupPublisher: GroupPublisher;
   readonly messageEnds: MessageEnds;
+  readonly rowStarts: RowStarts;
+  /** Set if there is an outbox. */
+  readonly committedJobs: CommittedJobs | undefined;
   worker?: JobWorker;
 }
 
@@ -99,6 +106,7 @@ interface Services {
 export class Jobs {
   readonly #client: ClientInternals;
   readonly #retention: Retention;
+  readonly #outbox: Outbox | undefined;
   #services: Services | undefined;
 
   /**
@@ -109,14 +117,20 @@ export class Jobs {
    * `bq.handle` refuses a job.
    *
    * @param bq A client with the option `companion`.
-   * @param options How long records are kept.
+   * @param options How long records are kept, and the outbox for jobs in transactions.
    * @throws {BabelQueueError} `unsupported` without a companion; `invalid_option`.
    */
   constructor(bq: BabelQueue, options: JobsOptions = {}) {
-    this.#retention = checkOptions(options, { keepMs: duration(1), keepFailedMs: duration(1) });
     // JavaScript callers can pass anything, so check for the internal method that `handle` needs.
     if (bq?.internals?.handleInside === undefined) refuseOption("bq", bq, "a BabelQueue");
     this.#client = bq.internals;
+    const { outbox, ...retention } = checkOptions(options, {
+      keepMs: duration(1),
+      keepFailedMs: duration(1),
+      outbox: (_, value) => checkOutbox(value as Outbox, this.#client),
+    });
+    this.#outbox = outbox;
+    this.#retention = retention;
     if (this.#client.companion === undefined) {
       const reason = "job records are stored in the companion";
       throw new BabelQueueError(
@@ -136,6 +150,7 @@ export class Jobs {
     );
     const plainHandlers = new PlainHandlerCheck(async () => (await this.#loadServices()).records);
     this.#client.beforePlainHandler((ctx) => plainHandlers.check(ctx));
+    this.#client.startJobRows = async (rows) => (await this.#loadServices()).rowStarts.start(rows);
   }
 
   // The order of the overloads below matters. Users' subclasses and test doubles declare only a
@@ -252,6 +267,8 @@ export class Jobs {
    * except for parts that an earlier call failed to store. A failed or cancelled job is restarted,
    * unless `restart` is false. With `restart: "finished"`, a done job is restarted too.
    *
+   * With `transaction`, it only writes a row to the outbox. A relay applies those rules later.
+   *
    * @param message The URN, or a definition whose schema the data must satisfy.
    * @param data The payload.
    * @param options The options of `bq.publish`, plus the parts that the job waits for.
@@ -286,6 +303,10 @@ export class Jobs {
     options: JobPublishOptions = {},
   ): Promise<string> {
     let settings = checkJobOptions(options);
+    // Nothing may be awaited before this, because a SQLite transaction can be synchronous.
+    if (settings.transaction !== undefined) {
+      return await writeRow(this.#outbox, message as Message, data, settings);
+    }
     if (this.#services === undefined) {
       // The caller may modify these objects while the companion loads.
       data = snapshotOf(data);
@@ -331,9 +352,8 @@ export class Jobs {
    */
   status<Result = unknown>(id: string): Promise<JobStatus<Result> | undefined>;
   async status<Result = unknown>(id: string): Promise<JobStatus<Result> | undefined> {
-    const { records } = await this.#loadServices();
-    const { record } = await records.read(validateId(id));
-    return record && statusOf(id, record) as JobStatus<Result>;
+    const { record, committed } = await this.#read(id);
+    return (record ? statusOf(id, record) : committed) as JobStatus<Result> | undefined;
   }
 
   /**
@@ -362,9 +382,10 @@ export class Jobs {
    * ```
    */
   async parts<Result = unknown>(id: string): Promise<JobStatus<Result>[]> {
-    const { records, groups } = await this.#loadServices();
-    const { record } = await records.read(validateId(id));
+    const { record, committed } = await this.#read(id);
+    if (committed !== undefined) return [];
     if (record === undefined) throw unknownJobError(id);
+    const { groups } = await this.#loadServices();
     return await groups.readPartStatuses(record) as JobStatus<Result>[];
   }
 
@@ -412,8 +433,9 @@ export class Jobs {
       signal: abortSignal,
       ifUnknown: oneOf("throw", "wait"),
     });
-    const { records } = await this.#loadServices();
-    yield* watchJob(records, validateId(id), settings) as AsyncGenerator<JobStatus<Result>, void>;
+    const { records, committedJobs } = await this.#loadServices();
+    const statuses = watchJob(records, validateId(id), settings, committedJobs);
+    yield* statuses as AsyncGenerator<JobStatus<Result>, void>;
   }
 
   /**
@@ -501,8 +523,10 @@ export class Jobs {
    * ```
    */
   async cancel(id: string): Promise<boolean> {
-    const { records, groups } = await this.#loadServices();
-    return await cancelJob(records, groups, validateId(id));
+    const { records, groups, committedJobs } = await this.#loadServices();
+    validateId(id);
+    const wasCommitted = await committedJobs?.spend(id, await committedJobs.lookUp(id)) ?? false;
+    return await cancelJob(records, groups, id) || wasCommitted;
   }
 
   /**
@@ -532,8 +556,20 @@ export class Jobs {
    * ```
    */
   async erase(id: string): Promise<boolean> {
-    const { records, groups } = await this.#loadServices();
-    return await eraseJob(records, groups, validateId(id));
+    const { records, groups, committedJobs } = await this.#loadServices();
+    validateId(id);
+    const rows = await committedJobs?.lookUp(id) ?? [];
+    if (rows.length > 0) {
+      // Cancelling a committed job replaces the record of an earlier job, which names its parts.
+      await eraseJob(records, groups, id);
+      await committedJobs!.spend(id, rows);
+    }
+    return await eraseJob(records, groups, id);
+  }
+
+  async #read(id: string): Promise<JobView> {
+    const { records, committedJobs } = await this.#loadServices();
+    return await (committedJobs ?? records).read(validateId(id));
   }
 
   async #loadServices(): Promise<Services> {
@@ -559,7 +595,18 @@ export class Jobs {
     );
     // A timer that cannot be published is parked (set aside), which fails its job too.
     records.link.releaser.beforePark = (...args) => messageEnds.recordEnd(...args);
-    this.#services = { records, groups, parts, publisher, groupPublisher, messageEnds };
+    const rowStarts = new RowStarts(records, publisher);
+    const committedJobs = this.#outbox && new CommittedJobs(records, this.#outbox);
+    this.#services = {
+      records,
+      groups,
+      parts,
+      publisher,
+      groupPublisher,
+      messageEnds,
+      rowStarts,
+      committedJobs,
+    };
     return this.#services;
   }
 }

@@ -92,6 +92,7 @@ export function inheritedFields(
 ): Partial<JobRecord> {
   return {
     cancelledAtMs: inheritedCancelTime(oldRecord ?? expiredCancel, prepared.body),
+    spentRows: (oldRecord ?? expiredCancel)?.spentRows,
     previous: oldRecord && prepared.messageVersion ? statusOf(prepared.id, oldRecord) : undefined,
   };
 }
@@ -104,7 +105,7 @@ export function inheritedFields(
  *   while the message of a cancelled job may still arrive, and would run too.
  */
 export function shouldStart(
-  prepared: PreparedMessage,
+  prepared: Pick<PreparedMessage, "id" | "urn">,
   record: JobRecord | undefined,
   nowMs: number,
   restart: Restart = true,

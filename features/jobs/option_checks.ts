@@ -1,15 +1,19 @@
 /**
- * Validates the options of `Jobs.publish`, and the _parts_ of a job: the jobs that it waits for.
+ * Validates the options of `Jobs` and its `publish`, and the _parts_ of a job: the jobs that it
+ * waits for.
  *
  * @module
  */
 
+import { BabelQueueError } from "../../core/errors.ts";
 import {
   checkOptions,
   duration,
   type OptionCheck,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
+import type { Outbox } from "../../outbox/mod.ts";
+import type { ClientInternals } from "../../runtime/api/internals.ts";
 import { acceptAnyValue, PUBLISH_CHECKS } from "../../runtime/api/publish_options.ts";
 import { withSnapshots } from "./snapshot.ts";
 import type { JobPart, JobPublishOptions } from "./types.ts";
@@ -42,8 +46,16 @@ export function checkJobOptions(rawOptions: JobPublishOptions): JobPublishOption
     restart: checkRestart,
     deadlineMs: duration(1),
     after: acceptAnyValue,
+    transaction: acceptAnyValue,
   };
   const { after, ...options } = checkOptions(rawOptions, checks);
+  if (options.transaction !== undefined) {
+    if (options.key !== undefined) throw keyInTransactionError();
+    if (after !== undefined) {
+      const cure = "Let the worker create the parts, with the option 'after' of jobs.handle()";
+      throw transactionError(`it has the option 'after'. ${cure}`);
+    }
+  }
   if (options.restart !== undefined && options.messageId === undefined) {
     refuseOption("restart", options.restart, "omitted unless 'messageId' is set");
   }
@@ -78,4 +90,30 @@ export function checkParts(after: unknown): JobPart[] {
     if (part instanceof Promise) refuseOption(name, part, "a part; await it, as with Promise.all");
     return checkOptions(part, partChecks, `${name}.`);
   });
+}
+
+/** Returns the error for a job that cannot be published in a transaction. */
+export function transactionError(reason: string): BabelQueueError {
+  return new BabelQueueError("invalid_option", `Cannot publish a job in a transaction: ${reason}`);
+}
+
+/** A job's row has the job's id as its key, and a relay may start the job through a timer. */
+export function keyInTransactionError(): BabelQueueError {
+  return transactionError(
+    "it has a 'key', whose order would not be kept. Omit it, or use outbox.publish()",
+  );
+}
+
+/** @throws {BabelQueueError} `invalid_option` unless the option `outbox` can hold this client's jobs. */
+export function checkOutbox(outbox: Outbox, client: ClientInternals): void {
+  const refuse = (reason: string): never => {
+    throw new BabelQueueError("invalid_option", `Cannot use the option 'outbox': ${reason}`);
+  };
+  if (outbox?.["~client"] === undefined) refuse("it is no Outbox; pass new Outbox(bq, store)");
+  if (outbox["~client"] !== client) {
+    refuse("it belongs to another client, whose plugins may differ; create it with the same bq");
+  }
+  if (outbox["~rowsOfKey"] === undefined) {
+    refuse("its store cannot find a job's row; use postgresStore, mysqlStore or sqliteStore");
+  }
 }

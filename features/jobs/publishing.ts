@@ -18,6 +18,7 @@
  * 4. `timer`: only the timer delivers the message. This covers all other given ids: the job is
  *    delayed, the id was used before, or the broker is known to be down.
  *
+ * A relay starts the job of an outbox row like one with a given id; see `outbox_rows.ts`.
  * `group_publishing.ts` publishes a job that waits for other jobs, its _parts_.
  *
  * @module
@@ -26,6 +27,7 @@
 import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
 import { withTimeout } from "../../internal/util/timeouts.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
+import type { StoredTimer } from "../companion/store/store.ts";
 import { eraseReplacedParts } from "./erasing.ts";
 import { DirectSends } from "./direct_sends.ts";
 import {
@@ -40,17 +42,41 @@ import {
   toPublishError,
   withMessageVersion,
 } from "./new_job.ts";
+import { isSpent, type JobRow, withSpentRow } from "./outbox_rows.ts";
 import { PendingSend } from "./pending_send.ts";
 import { holdsId, type JobRecord } from "./record_format.ts";
-import type { Records, VersionedRecord } from "./record_store.ts";
+import type { Records, VersionedRecord, Write } from "./record_store.ts";
 import type { JobPublishOptions } from "./types.ts";
 
 /** The time between the timeout of a send and the due time of its fallback. */
 const FALLBACK_MARGIN_MS = 15_000;
 /** How often a publish that waits for a reconnect checks whether its client has closed. */
 const CONNECTION_POLL_MS = 250;
+const DEFAULT_TIMEOUT_MS = 30_000;
 
 type Route = "plain" | "ordered" | "direct" | "timer";
+
+/** How one job is to be started. */
+interface Start {
+  readonly restart: Restart;
+  readonly hasGivenId: boolean;
+  readonly timeoutMs: number;
+  readonly signal?: AbortSignal | undefined;
+  /** The outbox row that the job comes from. */
+  readonly row?: JobRow;
+  /** Starts that pass the same object may share their calls of the store. */
+  readonly batchKey?: object;
+}
+
+/** A job whose record is stored, but whose message is not sent yet. */
+interface StoredJob {
+  readonly prepared: PreparedMessage;
+  readonly route: Route;
+  readonly job: VersionedRecord;
+  readonly timers: readonly StoredTimer[];
+  /** The record of an earlier job with the same id. */
+  readonly replaced: JobRecord | undefined;
+}
 
 export class JobPublisher {
   readonly #client: ClientInternals;
@@ -70,61 +96,24 @@ export class JobPublisher {
     jobOptions: JobPublishOptions,
   ): Promise<string> {
     const { restart, ...options } = jobOptions;
-    const { messageId, timeoutMs = 30_000 } = options;
-    const records = this.#records;
+    const { messageId, signal, timeoutMs = DEFAULT_TIMEOUT_MS } = options;
+    const start = { restart, signal, timeoutMs, hasGivenId: messageId !== undefined };
     const pendingSend = new PendingSend(this.#directSends);
     // `publishInto` calls this with the encoded message. The result is "send" to publish it as
     // usual, "unsent" if the job already exists, or undefined if a timer or `DirectSends` has taken
     // over the delivery.
     const storeJob = async (encoded: PreparedMessage): Promise<void | "unsent" | "send"> => {
-      const prepared = withMessageVersion(records, encoded, restart);
-      const { id, key } = prepared;
-      const dueAtMs = computeDueTime(records, prepared);
-      const hasGivenId = messageId !== undefined;
       // Once a timer is stored, the job runs even if this call is aborted.
-      if (options.signal?.aborted) {
-        const text = `Cannot publish to '${prepared.queue}': the publish was cancelled`;
-        throw new BabelQueueError("publish_failed", text, { cause: options.signal.reason });
+      if (signal?.aborted) {
+        const text = `Cannot publish to '${encoded.queue}': the publish was cancelled`;
+        throw new BabelQueueError("publish_failed", text, { cause: signal.reason });
       }
-      // The first try assumes an unused id, which saves a read. A conflict reads and tries again.
-      for (let existingJob: VersionedRecord = {};; existingJob = await records.read(id)) {
-        if (!shouldStart(prepared, existingJob.record, records.now(), restart)) {
-          if (!this.#mayStillBeUndone(prepared, existingJob.record!, timeoutMs)) return "unsent";
-          await this.#awaitConnection(id, timeoutMs, options.signal);
-          continue;
-        }
-        const route = hasGivenId ? this.#routeForGivenId(prepared, existingJob, restart) : "plain";
-        const timerDueAtMs = route === "timer" ? dueAtMs : dueAtMs + timeoutMs + FALLBACK_MARGIN_MS;
-        const timers = hasGivenId ? [buildTimer(records, prepared, timerDueAtMs, existingJob)] : [];
-        const record = buildWaitingRecord(records, prepared, dueAtMs, {
-          timerId: route === "timer" ? timers[0]!.id : undefined,
-          ...inheritedFields(existingJob, prepared),
-        });
-        const storedJob = await records.replace(id, existingJob, { record, timers }).catch(
-          (error) => {
-            // A generated id has no timer, so the job cannot run even if the write did succeed.
-            throw hasGivenId ? toPublishError(error, records) : error;
-          },
-        );
-        if (storedJob === undefined) continue;
-        if (route === "timer") {
-          // The job is stored, so a failure here must not fail the publish.
-          return await eraseReplacedParts(records, existingJob.record).catch(() => {});
-        }
-        if (route === "direct") {
-          const { queue, body, headers } = prepared;
-          const message = {
-            queue,
-            id,
-            body,
-            ...(headers && { headers }),
-            ...(key != null && { key }),
-          };
-          return await this.#directSends.send(message, storedJob, timers[0]!, timeoutMs);
-        }
-        pendingSend.begin(records.refOf(id, storedJob.version!), timers);
-        return "send";
-      }
+      const stored = await this.#store(encoded, start);
+      if (stored === undefined) return "unsent";
+      const { route, job, timers } = stored;
+      if (route === "timer" || route === "direct") return await this.#handOver(stored, timeoutMs);
+      pendingSend.begin(this.#records.refOf(encoded.id, job.version!), timers);
+      return "send";
     };
     try {
       const id = await this.#client.publishInto(storeJob, message, data, options);
@@ -137,6 +126,77 @@ export class JobPublisher {
     } finally {
       pendingSend.end();
     }
+  }
+
+  /** Starts the job of an outbox row, unless the row is spent or a duplicate. */
+  async startRow(row: JobRow, message: PreparedMessage, batchKey: object): Promise<void> {
+    const timeoutMs = DEFAULT_TIMEOUT_MS;
+    const start = { restart: row.restart, timeoutMs, hasGivenId: true, row, batchKey };
+    // The message has no key, so it never takes the route `ordered`.
+    const stored = await this.#store(message, start);
+    if (stored !== undefined) await this.#handOver(stored, timeoutMs);
+  }
+
+  /** Returns true if the broker was reachable before, and is not now. */
+  checkBrokerDown(): boolean {
+    return this.#directSends.checkBrokerDown();
+  }
+
+  /** Stores a job's record, and its timer if it has one. Returns undefined if no job is started. */
+  async #store(encoded: PreparedMessage, start: Start): Promise<StoredJob | undefined> {
+    const { restart, timeoutMs, signal, hasGivenId, row, batchKey } = start;
+    const records = this.#records;
+    const prepared = withMessageVersion(records, encoded, restart);
+    const { id } = prepared;
+    // The first try assumes an unused id, which saves a read. A conflict reads and tries again.
+    for (let existingJob: VersionedRecord = {};; existingJob = await records.read(id, batchKey)) {
+      if (row !== undefined && isSpent(row, existingJob)) return undefined;
+      if (!shouldStart(prepared, existingJob.record, records.now(), restart)) {
+        if (!this.#mayStillBeUndone(prepared, existingJob.record!, timeoutMs)) return undefined;
+        await this.#awaitConnection(id, timeoutMs, signal);
+        continue;
+      }
+      const route = hasGivenId ? this.#routeForGivenId(prepared, existingJob, restart) : "plain";
+      const write = this.#buildWrite(prepared, existingJob, route, start);
+      const job = await records.replace(id, existingJob, write, batchKey).catch((error) => {
+        // A generated id has no timer, so the job cannot run even if the write did succeed.
+        throw hasGivenId ? toPublishError(error, records) : error;
+      });
+      if (job === undefined) continue;
+      return { prepared, route, job, timers: write.timers, replaced: existingJob.record };
+    }
+  }
+
+  #buildWrite(
+    prepared: PreparedMessage,
+    existingJob: VersionedRecord,
+    route: Route,
+    { timeoutMs, row }: Start,
+  ): Required<Write> {
+    const records = this.#records;
+    const dueAtMs = computeDueTime(records, prepared);
+    const timerDueAtMs = route === "timer" ? dueAtMs : dueAtMs + timeoutMs + FALLBACK_MARGIN_MS;
+    const timers = route === "plain"
+      ? []
+      : [buildTimer(records, prepared, timerDueAtMs, existingJob)];
+    const inherited = inheritedFields(existingJob, prepared);
+    const record = buildWaitingRecord(records, prepared, dueAtMs, {
+      timerId: route === "timer" ? timers[0]!.id : undefined,
+      ...inherited,
+      ...(row && { spentRows: withSpentRow(row, inherited.spentRows) }),
+    });
+    return { record, timers };
+  }
+
+  /** Completes the route `timer` or `direct`. The job is stored, so this never rejects. */
+  async #handOver(
+    { prepared, route, job, timers, replaced }: StoredJob,
+    timeoutMs: number,
+  ): Promise<void> {
+    if (route === "timer") return await eraseReplacedParts(this.#records, replaced).catch(() => {});
+    const { queue, id, body, headers, key } = prepared;
+    const message = { queue, id, body, ...(headers && { headers }), ...(key != null && { key }) };
+    await this.#directSends.send(message, job, timers[0]!, timeoutMs);
   }
 
   /**

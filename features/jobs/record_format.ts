@@ -104,6 +104,8 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly droppedCreatedAt?: number;
   /** The time of a repeated cancel, or of a cancel before a restart. Older messages do not run. */
   readonly cancelledAtMs?: number | undefined;
+  /** The tokens of outbox rows with this id that must start no job. See `outbox_rows.ts`. */
+  readonly spentRows?: readonly string[] | undefined;
   /** Identifies the dead letter that an operator last retried, by body digest and failure time. */
   readonly retried?: { readonly digest: string; readonly failedAtMs: number };
   readonly group?: Group | undefined;

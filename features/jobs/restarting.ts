@@ -53,5 +53,5 @@ export function restartedRecord(
 ): JobRecord {
   const cancelledAtMs = inheritedCancelTime(replaced, delivery.body);
   const record = { state: "waiting", attempt: 0, queue, urn, cancelledAtMs, updatedAtMs } as const;
-  return { ...record, expiresAtMs: expiryOf(record) };
+  return { ...record, spentRows: replaced.spentRows, expiresAtMs: expiryOf(record) };
 }

@@ -5,6 +5,7 @@
  */
 
 import type { JsonObject } from "../../core/envelope.ts";
+import type { Outbox } from "../../outbox/mod.ts";
 import type { HandlerContext } from "../../runtime/api/context.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { MessageOptions, PublishOptions } from "../../runtime/api/publish_options.ts";
@@ -127,6 +128,13 @@ export interface JobsOptions {
    * @default {keepMs if that is set, or else seven days}
    */
   readonly keepFailedMs?: number;
+  /**
+   * The outbox for jobs that are published with the option `transaction`. Set it in every process
+   * that reads or cancels such jobs too, so that it sees them before a relay has started them.
+   *
+   * @default {undefined}
+   */
+  readonly outbox?: Outbox;
 }
 
 /**
@@ -181,6 +189,14 @@ export interface JobPublishOptions extends Omit<PublishOptions, "cancelable"> {
    * @default {true}
    */
   readonly restart?: boolean | "finished";
+  /**
+   * Your open database transaction, as for `outbox.publish`. The job is written to the outbox, and
+   * exists only if you commit. An `OutboxRelay` then starts it. Needs the option `outbox` of
+   * {@linkcode Jobs}, and excludes `key` and `after`.
+   *
+   * @default {undefined}
+   */
+  readonly transaction?: unknown;
 }
 
 /** Options of {@linkcode Jobs.watch} and {@linkcode Jobs.result}. */
@@ -192,7 +208,7 @@ export interface JobWatchOptions {
    */
   readonly signal?: AbortSignal | undefined;
   /**
-   * What to do while the id has no record. A job from the outbox has no record until it runs.
+   * What to do while the id has no record. A message from `bq.publish` has none until it runs.
    *
    * @default {"throw"}
    */

@@ -13,6 +13,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { firstOf } from "../../internal/util/timeouts.ts";
 import { closedError } from "../../transports/kit/rules.ts";
+import type { CommittedJobs, JobView } from "./committed_jobs.ts";
 import { holdsId, isFinal, type JobRecord, statusOf } from "./record_format.ts";
 import { stringifyStored } from "./record_json.ts";
 import type { Records } from "./record_store.ts";
@@ -31,10 +32,13 @@ export async function* watchJob(
   records: Records,
   id: string,
   { signal, ifUnknown }: JobWatchOptions,
+  committedJobs: CommittedJobs | undefined,
 ): AsyncGenerator<JobStatus, void> {
   let nextLocalWrite = Promise.withResolvers<undefined>();
   const stopListening = records.listen(id, () => nextLocalWrite.resolve(undefined));
   const toUndefined = (): undefined => undefined;
+  const read: () => Promise<JobView | undefined> = committedJobs?.follow(id) ??
+    (() => records.read(id).catch(toUndefined));
   let lastStatusJson: string | undefined;
   let lastRecord: JobRecord | undefined;
   const startedAtMs = records.clock.elapsed();
@@ -45,17 +49,15 @@ export async function* watchJob(
       }
       nextLocalWrite = Promise.withResolvers();
       // `readResult` is undefined if the read failed or the signal aborted.
-      const readResult = await firstOf(records.read(id).catch(toUndefined), signal, toUndefined);
+      const readResult = await firstOf(read(), signal, toUndefined);
       // An old failure is not the outcome of the job that this watcher is waiting for.
       const isAwaitingRecord = ifUnknown === "wait" && lastStatusJson === undefined;
       const isOldFailure = isAwaitingRecord && !holdsId(readResult?.record, records.now());
       const record = isOldFailure ? undefined : readResult?.record;
+      const status = record ? watchedStatusOf(id, record, lastRecord) : readResult?.committed;
       // `ifUnknown: "wait"` waits for a record to appear, but not for one that has disappeared.
-      if (readResult && !record && !isAwaitingRecord) throw unknownJobError(id);
-      if (record !== undefined) {
-        // A job can finish and be restarted between two reads. Report how the watched job ended.
-        const hasRestarted = lastRecord !== undefined && belongsToOtherStart(record, lastRecord);
-        const status = hasRestarted && record.previous ? record.previous : statusOf(id, record);
+      if (readResult && !status && !isAwaitingRecord) throw unknownJobError(id);
+      if (status !== undefined) {
         // A running job renews `updatedAtMs` periodically, which alone is not worth reporting.
         const statusJson = stringifyStored({ ...status, updatedAtMs: 0 });
         if (statusJson !== lastStatusJson) yield status;
@@ -84,6 +86,16 @@ export async function* watchJob(
   }
 }
 
+/** A job can finish and be restarted between two reads. This returns how the watched job ended. */
+function watchedStatusOf(
+  id: string,
+  record: JobRecord,
+  lastRecord: JobRecord | undefined,
+): JobStatus {
+  const hasRestarted = lastRecord !== undefined && belongsToOtherStart(record, lastRecord);
+  return hasRestarted && record.previous ? record.previous : statusOf(id, record);
+}
+
 /** Returns the interval for early reads, or undefined if the job is unlikely to finish soon. */
 function chooseEarlyInterval(
   record: JobRecord | undefined,
@@ -102,6 +114,7 @@ export function unknownJobError(id: string): BabelQueueError {
     "unknown_job",
     `Cannot follow job '${id}': it has no record. Either the record has expired, or the message ` +
       "was not published as a job. Such a message gets a record only when it first runs; to " +
-      'wait for that run, pass ifUnknown: "wait"',
+      'wait for that run, pass ifUnknown: "wait". To see a job that was published in a ' +
+      "transaction, give Jobs the option 'outbox'",
   );
 }

@@ -363,6 +363,7 @@ export type WarningCode =
   | "progressIgnored"
   | "resultIgnored"
   | "spareTimersLeft"
+  | "jobWaitsInOutbox"
   | "storeFull"
   | "keyMissing"
   | "keyBacklog"

@@ -100,6 +100,12 @@ export interface ClientInternals {
    * @internal
    */
   handles(urn: string, queue: string): boolean;
+  /**
+   * Starts the jobs of outbox rows for a relay. `new Jobs` sets it.
+   *
+   * @internal
+   */
+  startJobRows?: JobRowStarter;
   /** Returns the plugins that `use` has added, in order. */
   plugins(): readonly Plugin[];
   /** Returns the queues named by the message definitions that have handlers. */
@@ -197,3 +203,23 @@ export type FinalFailureListener = Parameters<ClientInternals["beforeEnd"]>[0];
  * @internal
  */
 export type PlainHandlerCheck = (ctx: MessageContext) => Promise<void> | undefined;
+
+/**
+ * Starts the jobs of outbox rows. It returns undefined for each row that the relay may delete.
+ *
+ * @internal
+ */
+export type JobRowStarter = (
+  rows: readonly (Pick<EncodedMessage, "headers" | "delayMs"> & { readonly body: string })[],
+) => Promise<readonly (JobRowFailure | undefined)[]>;
+
+/**
+ * Why the job of an outbox row was not started.
+ *
+ * @internal
+ */
+export interface JobRowFailure {
+  readonly error: Error;
+  /** `final` parks the row, `later` retries it with backoff, and an `outage` uses no attempt. */
+  readonly kind: "final" | "later" | "outage";
+}

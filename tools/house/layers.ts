@@ -35,7 +35,7 @@ const ALLOWED_IMPORTS: Readonly<Record<string, readonly string[]>> = {
   "features/companion": [...CLIENT, "internal/sql", "features/rate_limit"],
   "features/edge": CLIENT,
   "features/idempotency": [...CLIENT, "internal/sql"],
-  "features/jobs": [...CLIENT, "features/companion"],
+  "features/jobs": [...CLIENT, "features/companion", "outbox"],
   "features/operations": [...CLIENT, "features/redrive", "features/companion", "features/jobs"],
   "features/process": [...CLIENT, "features/watch", "features/operations"],
   "features/rate_limit": [...CLIENT, "internal/sql", "features/idempotency"],

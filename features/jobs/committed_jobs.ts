@@ -1,0 +1,172 @@
+/**
+ * Reads and cancels _committed_ jobs: those whose transaction has committed, but whose row is still
+ * in the outbox. See `outbox_rows.ts`.
+ *
+ * A relay stores a job's record before it deletes the row. So a reader looks up the rows first and
+ * reads the record afterwards, and cannot miss both. While the record is unfinished, any row is a
+ * duplicate, and readers leave the database alone.
+ *
+ * @module
+ */
+
+import { ConnectionError } from "../../core/errors.ts";
+import { Once } from "../../core/once.ts";
+import { JOB_ROW_QUEUE } from "../../internal/util/job_row_queue.ts";
+import { withTimeout } from "../../internal/util/timeouts.ts";
+import type { Outbox } from "../../outbox/mod.ts";
+import { eraseReplacedParts } from "./erasing.ts";
+import { type JobRow, jobRowIn, wouldStart } from "./outbox_rows.ts";
+import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
+import type { Edit, Records, VersionedRecord } from "./record_store.ts";
+import type { JobStatus } from "./types.ts";
+
+/** The caller's own transaction may hold the last connection, so a lookup could wait forever. */
+const LOOKUP_TIMEOUT_MS = 5_000;
+/** A watcher looks up the rows again after this time, or when the record has changed. */
+const LOOKUP_INTERVAL_MS = 1_000;
+/** A reader warns of a row that is older than this. */
+const STALL_MS = 10_000;
+
+/** A job's record, and the status that replaces it while a row waits to start the job. */
+export interface JobView {
+  readonly record?: JobRecord | undefined;
+  readonly committed?: JobStatus | undefined;
+}
+
+export class CommittedJobs {
+  readonly #records: Records;
+  readonly #outbox: Outbox;
+  readonly #stallWarning: Once = new Once();
+
+  constructor(records: Records, outbox: Outbox) {
+    this.#records = records;
+    this.#outbox = outbox;
+  }
+
+  async read(id: string): Promise<JobView> {
+    const job = await this.#records.read(id);
+    if (isUnfinished(job)) return job;
+    const rows = await this.lookUp(id);
+    return this.#toView(rows, await this.#records.read(id));
+  }
+
+  /**
+   * Returns a function that reads a job for a watcher. That function returns undefined during an
+   * outage, except that it rejects if its first lookup fails.
+   */
+  follow(id: string): () => Promise<JobView | undefined> {
+    const { clock } = this.#records;
+    const tryRead = (): Promise<VersionedRecord | undefined> =>
+      this.#records.read(id).catch(() => undefined);
+    let lastLookup: { rows: JobRow[]; version: string | undefined; atMs: number } | undefined;
+    // Once the watcher has seen a run, it reports how that run ends.
+    let hasSeenRun = false;
+    return async () => {
+      let job = await tryRead();
+      hasSeenRun ||= isUnfinished(job);
+      if (job === undefined || hasSeenRun) return job;
+      const isLookupFresh = lastLookup !== undefined && lastLookup.version === job.version &&
+        clock.elapsed() - lastLookup.atMs < LOOKUP_INTERVAL_MS;
+      if (!isLookupFresh) {
+        const lookup = this.lookUp(id);
+        const rows = await (lastLookup ? lookup.catch(() => undefined) : lookup);
+        job = rows && await tryRead();
+        if (job === undefined) return undefined;
+        hasSeenRun = isUnfinished(job);
+        lastLookup = { rows: rows!, version: job.version, atMs: clock.elapsed() };
+      }
+      return this.#toView(lastLookup!.rows, job);
+    };
+  }
+
+  /**
+   * Spends rows, so that none of them starts a job. If one would have, its job becomes cancelled,
+   * and this returns true. The caller must still cancel a job that a relay has started meanwhile.
+   */
+  async spend(id: string, rows: readonly JobRow[]): Promise<boolean> {
+    if (rows.length === 0) return false;
+    const records = this.#records;
+    let cancelledRow: JobRow | undefined;
+    let replaced: JobRecord | undefined;
+    const edit: Edit = (record) => {
+      const nowMs = records.now();
+      cancelledRow = rows.findLast((row) => wouldStart(row, { record }, nowMs));
+      const oldTokens = record?.spentRows ?? [];
+      const spentRows = [...new Set([...oldTokens, ...rows.map(({ token }) => token)])];
+      replaced = cancelledRow && record?.state !== "cancelled" ? record : undefined;
+      if (record !== undefined && replaced === undefined) {
+        return spentRows.length > oldTokens.length
+          ? { record: { ...record, spentRows } }
+          : undefined;
+      }
+      return { record: { ...cancelledRecordOf(cancelledRow!, nowMs), spentRows } };
+    };
+    await records.change(id, edit);
+    await eraseReplacedParts(records, replaced);
+    return cancelledRow !== undefined;
+  }
+
+  /** Returns the unpublished rows of an id, oldest first. */
+  async lookUp(id: string): Promise<JobRow[]> {
+    const stored = await withTimeout(
+      LOOKUP_TIMEOUT_MS,
+      this.#records.clock,
+      undefined,
+      () => this.#outbox["~rowsOfKey"]!(JOB_ROW_QUEUE, id),
+      () => lookupTimeoutError(id),
+    );
+    const rows = stored.flatMap(({ headers }) => jobRowIn(headers) ?? []);
+    if (rows.some(({ createdAtMs }) => this.#records.now() - createdAtMs > STALL_MS)) {
+      this.#warnOfStall(id, stored[0]!.lastError);
+    }
+    return rows;
+  }
+
+  #toView(rows: readonly JobRow[], job: VersionedRecord): JobView {
+    const row = rows.find((row) => wouldStart(row, job, this.#records.now()));
+    if (row === undefined) return job;
+    return {
+      committed: { id: row.id, state: "waiting", attempt: 0, updatedAtMs: row.createdAtMs },
+    };
+  }
+
+  #warnOfStall(id: string, lastError: string): void {
+    if (!this.#stallWarning.first()) return;
+    const cause = lastError === ""
+      ? "Run an OutboxRelay on its table, with a client that has Jobs"
+      : `The relay's last error was: ${lastError}`;
+    const message = `Job '${id}' has waited in the outbox for over ${STALL_MS / 1_000} s. ${cause}`;
+    this.#outbox["~client"].emit({
+      level: "warn",
+      type: "warning",
+      code: "jobWaitsInOutbox",
+      message,
+    });
+  }
+}
+
+function isUnfinished(job: VersionedRecord | undefined): boolean {
+  return job?.record !== undefined && !isFinal(job.record.state);
+}
+
+/** A spent row's message is never sent, so it counts as dropped, and the id is free at once. */
+function cancelledRecordOf({ queue, urn, createdAtMs }: JobRow, nowMs: number): JobRecord {
+  return {
+    state: "cancelled",
+    attempt: 0,
+    queue,
+    urn,
+    isDropped: true,
+    droppedCreatedAt: createdAtMs,
+    updatedAtMs: nowMs,
+    expiresAtMs: nowMs + UNFINISHED_RETENTION_MS,
+  };
+}
+
+function lookupTimeoutError(id: string): ConnectionError {
+  return new ConnectionError(
+    `Cannot look for job '${id}' in the outbox: the database has not answered within ` +
+      `${LOOKUP_TIMEOUT_MS} ms. If a transaction holds its last connection, read or cancel the ` +
+      "job after that transaction",
+  );
+}

@@ -1,0 +1,142 @@
+/**
+ * Defines the outbox _row_ of a job that is published in the application's transaction, and decides
+ * whether such a row starts a job.
+ *
+ * The publish writes only the row. A relay later starts the job like one with a `messageId`
+ * (`row_starts.ts`), and then deletes the row. Until then, readers show the row as a waiting job
+ * (`committed_jobs.ts`).
+ *
+ * - The row's queue is `JOB_ROW_QUEUE`, and its key is the job's id. So the table's index finds the
+ *   rows of an id, and relays take them in turn.
+ * - The body is the envelope inside `[` and `]`. A relay that does not know jobs parks such a row,
+ *   instead of sending it without a record.
+ * - The header `ROW_HEADER` has the `JobRow` as JSON, so readers need no body. It is never sent.
+ *
+ * A row is _spent_, and starts nothing, if it is older than the last cancel of its id, or if the
+ * job's record lists its token in `spentRows`. A start lists its row, because a relay that dies
+ * before it deletes the row repeats it. A cancel lists the rows that it finds.
+ *
+ * `outbox_model_test.ts` checks this protocol under rollbacks, cancels and crashing relays.
+ *
+ * @module
+ */
+
+import { BabelQueueError } from "../../core/errors.ts";
+import { projectionOf } from "../../core/projection.ts";
+import { encodeUtf8 } from "../../core/text.ts";
+import { codeOf, orUndefined } from "../../core/thrown.ts";
+import { uuid } from "../../core/uuid.ts";
+import { JOB_ROW_QUEUE } from "../../internal/util/job_row_queue.ts";
+import type { Outbox, OutboxDetails, OutboxRecord } from "../../outbox/mod.ts";
+import type { NewMessage } from "../../runtime/api/internals.ts";
+import { lastCancelTime } from "./cancelling.ts";
+import { type Message, type PreparedMessage, type Restart, shouldStart } from "./new_job.ts";
+import { keyInTransactionError, transactionError } from "./option_checks.ts";
+import type { VersionedRecord } from "./record_store.ts";
+import type { JobPublishOptions } from "./types.ts";
+
+const ROW_HEADER = "bq-job-row";
+
+/**
+ * A start keeps this many tokens. Relays take the rows of an id in turn, so only the last few rows
+ * can still be in the table.
+ */
+const MAX_SPENT_ROWS = 20;
+
+/** What a row says about its job. */
+export interface JobRow {
+  /** Identifies the row. Its id in the table cannot, because several tables may share a companion. */
+  readonly token: string;
+  readonly id: string;
+  readonly queue: string;
+  readonly urn: string;
+  readonly restart: Restart;
+  /** The message's `created_at`. */
+  readonly createdAtMs: number;
+}
+
+/** Writes a job's row in the caller's transaction, and returns the job's id. */
+export function writeRow(
+  outbox: Outbox | undefined,
+  message: Message,
+  data: unknown,
+  { transaction, restart, ...options }: JobPublishOptions,
+): Promise<string> {
+  if (outbox === undefined) {
+    throw transactionError("there is no outbox. Use new Jobs(bq, { outbox })");
+  }
+  const { clock } = outbox["~client"];
+  const format = {
+    placeOf: () => ({ queue: JOB_ROW_QUEUE, key: options.messageId }),
+    encode: (encoded: NewMessage) => encodeRow(encoded, restart, clock.now()),
+  };
+  return outbox["~publishAs"](format, transaction, message, data, options);
+}
+
+/** @throws {BabelQueueError} `invalid_option` if a plugin has given the message a key. */
+function encodeRow(
+  { id, queue, urn, body, headers, key, delayMs }: NewMessage,
+  restart: Restart,
+  nowMs: number,
+): OutboxDetails & { readonly body: string; readonly queue: string } {
+  if (key !== undefined) throw keyInTransactionError();
+  const createdAtMs = projectionOf(body)?.createdAtMs ?? nowMs;
+  const row: JobRow = { token: uuid(), id, queue, urn, restart, createdAtMs };
+  return {
+    queue: JOB_ROW_QUEUE,
+    key: id,
+    body: `[${new TextDecoder().decode(body)}]`,
+    headers: { ...headers, [ROW_HEADER]: JSON.stringify(row) },
+    ...(delayMs !== undefined && { delayMs }),
+  };
+}
+
+/** Returns undefined for a row that is not a job's, such as one that is only reserved. */
+export function jobRowIn(headers: OutboxDetails["headers"]): JobRow | undefined {
+  const row: Partial<JobRow> = Object(orUndefined(() => JSON.parse(headers![ROW_HEADER]!)));
+  const hasNames = [row.token, row.id, row.queue, row.urn].every((name) =>
+    typeof name === "string"
+  );
+  return hasNames && typeof row.createdAtMs === "number" ? row as JobRow : undefined;
+}
+
+/** @throws {BabelQueueError} `invalid_option` if the row does not describe a job. */
+export function decodeRow(
+  { body, headers: storedHeaders, delayMs }: Pick<OutboxRecord, "body" | "headers" | "delayMs">,
+): { readonly row: JobRow; readonly message: PreparedMessage } {
+  const row = jobRowIn(storedHeaders);
+  if (row === undefined) {
+    const reason = `its row has no valid header '${ROW_HEADER}'`;
+    throw new BabelQueueError("invalid_option", `Cannot start a job from the outbox: ${reason}`);
+  }
+  const { [ROW_HEADER]: _row, ...headers } = storedHeaders!;
+  const message = {
+    id: row.id,
+    queue: row.queue,
+    urn: row.urn,
+    body: encodeUtf8(body.slice(1, -1)),
+    ...(Object.keys(headers).length > 0 && { headers }),
+    ...(delayMs !== undefined && { delayMs }),
+  };
+  return { row, message };
+}
+
+export function isSpent(row: JobRow, { record, expiredCancel }: VersionedRecord): boolean {
+  const lastRecord = record ?? expiredCancel;
+  return lastRecord?.spentRows?.includes(row.token) === true ||
+    row.createdAtMs < (lastCancelTime(lastRecord) ?? -Infinity);
+}
+
+/** Returns the `spentRows` of the job that a row starts. */
+export function withSpentRow({ token }: JobRow, inherited: readonly string[] = []): string[] {
+  return [...inherited, token].slice(-MAX_SPENT_ROWS);
+}
+
+/** Returns true if a relay would start the row, now or once a cancelled job's message is gone. */
+export function wouldStart(row: JobRow, job: VersionedRecord, nowMs: number): boolean {
+  try {
+    return !isSpent(row, job) && shouldStart(row, job.record, nowMs, row.restart);
+  } catch (error) {
+    return codeOf(error) === "job_cancelled";
+  }
+}

@@ -1,0 +1,62 @@
+/**
+ * Starts the jobs of outbox rows for a relay, and says why a row could not be started. See
+ * `outbox_rows.ts`.
+ *
+ * A companion that is down must not hold up the table's other rows. So it never counts as an
+ * outage of the relay, and while it is known to be down, rows fail without waiting for it.
+ *
+ * @module
+ */
+
+import { asError, codeOf } from "../../core/thrown.ts";
+import { sleep } from "../../internal/util/timeouts.ts";
+import type { JobRowFailure, JobRowStarter } from "../../runtime/api/internals.ts";
+import { decodeRow } from "./outbox_rows.ts";
+import type { JobPublisher } from "./publishing.ts";
+import type { Records } from "./record_store.ts";
+
+/** How long a batch waits to learn whether the companion is back. */
+const PROBE_WAIT_MS = 500;
+
+export class RowStarts {
+  readonly #records: Records;
+  readonly #publisher: JobPublisher;
+  /** The read that checks whether the companion is back. There is at most one. */
+  #probe: Promise<unknown> | undefined;
+
+  constructor(records: Records, publisher: JobPublisher) {
+    this.#records = records;
+    this.#publisher = publisher;
+  }
+
+  async start(...[rows]: Parameters<JobRowStarter>): ReturnType<JobRowStarter> {
+    const { calls } = this.#records.link;
+    if (calls.isDown) await this.#awaitProbe();
+    const knownError = calls.isDown ? calls.error : undefined;
+    // Writes that pass the same object as their key may be batched into one call of the store.
+    const batchKey = {};
+    const results = await Promise.allSettled(rows.map(async (stored) => {
+      if (knownError !== undefined) throw knownError;
+      const { row, message } = decodeRow(stored);
+      await this.#publisher.startRow(row, message, batchKey);
+    }));
+    const isBrokerDown = this.#publisher.checkBrokerDown();
+    return results.map((result) =>
+      result.status === "rejected" ? toFailure(asError(result.reason), isBrokerDown) : undefined
+    );
+  }
+
+  /** Nothing else in the relay's process may use the companion, and notice that it is back. */
+  async #awaitProbe(): Promise<void> {
+    const records = this.#records;
+    this.#probe ??= records.read("probe").catch(() => {}).then(() => this.#probe = undefined);
+    await sleep(records.clock, PROBE_WAIT_MS, this.#probe);
+  }
+}
+
+function toFailure(error: Error, isBrokerDown: boolean): JobRowFailure {
+  // The id belongs to a job of another URN, or the row is damaged.
+  if (codeOf(error) === "invalid_option") return { error, kind: "final" };
+  // The companion is often on the broker's own server.
+  return { error, kind: isBrokerDown || codeOf(error) === "closed" ? "outage" : "later" };
+}

@@ -11,16 +11,16 @@
 import { context, trace } from "@opentelemetry/api";
 import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
 import {
-  BasicTracerProvider,
   InMemorySpanExporter,
   SimpleSpanProcessor,
-} from "@opentelemetry/sdk-trace-base";
+  TracerProvider,
+} from "@opentelemetry/sdk-trace";
 import { BabelQueue, memory } from "@bq/core";
 import { otel } from "@bq/core/otel";
 
 const exporter = new InMemorySpanExporter();
-const processor = new SimpleSpanProcessor(exporter);
-trace.setGlobalTracerProvider(new BasicTracerProvider({ spanProcessors: [processor] }));
+const processor = new SimpleSpanProcessor({ exporter });
+trace.setGlobalTracerProvider(new TracerProvider({ spanProcessors: [processor] }));
 context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
 
 const bq = new BabelQueue(memory(), { queue: "orders", onEvent: () => {} });

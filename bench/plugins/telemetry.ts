@@ -7,7 +7,7 @@
 import { context, metrics, trace } from "@opentelemetry/api";
 import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
 import { MeterProvider, MetricReader } from "@opentelemetry/sdk-metrics";
-import { BasicTracerProvider } from "@opentelemetry/sdk-trace-base";
+import { TracerProvider } from "@opentelemetry/sdk-trace";
 
 /**
  * A metric reader that never exports. Without any reader, the provider would drop every
@@ -21,6 +21,6 @@ class IdleReader extends MetricReader {
 /** Registers global providers that sample every span and aggregate every metric. */
 export function startTelemetry(): void {
   context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
-  trace.setGlobalTracerProvider(new BasicTracerProvider());
+  trace.setGlobalTracerProvider(new TracerProvider());
   metrics.setGlobalMeterProvider(new MeterProvider({ readers: [new IdleReader()] }));
 }

@@ -11,7 +11,7 @@
 
 import assert from "node:assert/strict";
 import { cpSync, rmSync } from "node:fs";
-import { BasicTracerProvider } from "@opentelemetry/sdk-trace-base";
+import { TracerProvider } from "@opentelemetry/sdk-trace";
 import { BabelQueue, type BabelQueueEvent, memory, type Plugin } from "@bq/core";
 import { BabelPublisher } from "@bq/core/edge";
 import { AesGcmCipher, type Cipher, gdpr, type GdprOptions } from "@bq/core/gdpr";
@@ -190,7 +190,7 @@ for (const { label, second } of LIBRARIES) {
 
   test(`${label}: two otel() plugins with different tracers do not warn`, async () => {
     const plugins = [otel, second.otel].map((createPlugin) =>
-      createPlugin({ tracer: new BasicTracerProvider().getTracer("app") })
+      createPlugin({ tracer: new TracerProvider().getTracer("app") })
     );
     assert.deepEqual(await sendThrough(plugins, plugins), UNHARMED);
   });

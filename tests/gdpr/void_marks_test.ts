@@ -16,10 +16,10 @@ import { jsonSchemaOf, mapProvider, schema } from "@bq/core/schema";
 import type { StandardSchema } from "@bq/core/types";
 import { receiveMessages } from "@bq/core/webhook";
 import {
-  BasicTracerProvider,
   InMemorySpanExporter,
   SimpleSpanProcessor,
-} from "@opentelemetry/sdk-trace-base";
+  TracerProvider,
+} from "@opentelemetry/sdk-trace";
 import { toStandardJsonSchema } from "@valibot/to-json-schema";
 import assert from "node:assert/strict";
 import * as v from "valibot";
@@ -254,7 +254,7 @@ test("an encrypted message keeps the meta that it had at the call", () =>
 
 test("a span records a redacted error, while an outer middleware catches the original", async () => {
   const exporter = new InMemorySpanExporter();
-  const provider = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] });
+  const provider = new TracerProvider({ spanProcessors: [new SimpleSpanProcessor({ exporter })] });
   const failure = new Error(`duplicate key ${EMAIL}`);
   let caught: unknown;
   await withClient([

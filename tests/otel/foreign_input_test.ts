@@ -16,11 +16,11 @@ import { context, SpanStatusCode, trace } from "@opentelemetry/api";
 import {
   AlwaysOffSampler,
   AlwaysOnSampler,
-  BasicTracerProvider,
   ParentBasedSampler,
   type Sampler,
   TraceIdRatioBasedSampler,
-} from "@opentelemetry/sdk-trace-base";
+  TracerProvider,
+} from "@opentelemetry/sdk-trace";
 import { BabelQueue, memory } from "@bq/core";
 import { otel, type Tracer, uuidOf } from "../../otel/mod.ts";
 import { parseTracestate } from "../../otel/tracestate.ts";
@@ -111,7 +111,7 @@ async function findSampledTraceIds(
 ): Promise<string[]> {
   const found: string[] = [];
   const done = () => Promise.resolve();
-  const provider = new BasicTracerProvider({
+  const provider = new TracerProvider({
     sampler: new ParentBasedSampler({ root }),
     spanProcessors: [{
       onStart() {},

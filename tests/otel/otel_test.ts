@@ -20,10 +20,10 @@ import {
   PeriodicExportingMetricReader,
 } from "@opentelemetry/sdk-metrics";
 import {
-  BasicTracerProvider,
   InMemorySpanExporter,
   SimpleSpanProcessor,
-} from "@opentelemetry/sdk-trace-base";
+  TracerProvider,
+} from "@opentelemetry/sdk-trace";
 import { BabelQueue, memory } from "@bq/core";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { otel, uuidOf } from "../../otel/mod.ts";
@@ -356,7 +356,9 @@ test("publishMany() gives each message its own publish span, which is the parent
 
 test("otel({ tracer, meter }) records spans and metrics without a registered provider", async () => {
   const spans = new InMemorySpanExporter();
-  const provider = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(spans)] });
+  const provider = new TracerProvider({
+    spanProcessors: [new SimpleSpanProcessor({ exporter: spans })],
+  });
   const points = new InMemoryMetricExporter(AggregationTemporality.CUMULATIVE);
   const reader = new PeriodicExportingMetricReader({
     exporter: points,

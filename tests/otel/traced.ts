@@ -25,11 +25,11 @@ import {
   type ViewOptions,
 } from "@opentelemetry/sdk-metrics";
 import {
-  BasicTracerProvider,
   InMemorySpanExporter,
   type ReadableSpan,
   SimpleSpanProcessor,
-} from "@opentelemetry/sdk-trace-base";
+  TracerProvider,
+} from "@opentelemetry/sdk-trace";
 import { BabelQueue, type BabelQueueOptions, memory } from "@bq/core";
 import type { Transport } from "@bq/core/transport";
 import { otel, type OtelOptions } from "../../otel/mod.ts";
@@ -91,7 +91,7 @@ export async function withTracedClient(
   views: ViewOptions[] = [],
 ): Promise<void> {
   const exporter = new InMemorySpanExporter();
-  const provider = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] });
+  const provider = new TracerProvider({ spanProcessors: [new SimpleSpanProcessor({ exporter })] });
   const metricExporter = new InMemoryMetricExporter(AggregationTemporality.CUMULATIVE);
   const reader = new PeriodicExportingMetricReader({
     exporter: metricExporter,

@@ -91,10 +91,10 @@ export async function usePlugins(
 ): Promise<() => string | undefined> {
   const { context, trace } = await import("@opentelemetry/api");
   const { AsyncLocalStorageContextManager } = await import("@opentelemetry/context-async-hooks");
-  const { BasicTracerProvider } = await import("@opentelemetry/sdk-trace-base");
+  const { TracerProvider } = await import("@opentelemetry/sdk-trace");
   const { otel } = await import("@bq/core/otel");
   context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
-  const provider = new BasicTracerProvider({
+  const provider = new TracerProvider({
     spanProcessors: [{
       onStart() {},
       onEnd({ status, events, attributes }) {

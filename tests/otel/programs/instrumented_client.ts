@@ -15,7 +15,7 @@ import { type Companion, sqlCompanion } from "@bq/core/companion";
 import { type ClaimingStore, redisStore, sqlStore } from "@bq/core/idempotency";
 import { mysqlExecutor, pgExecutor, type SqlExecutor } from "@bq/core/sql";
 import { redisCompanion } from "@bq/redis";
-import { BasicTracerProvider } from "@opentelemetry/sdk-trace-base";
+import { TracerProvider } from "@opentelemetry/sdk-trace";
 import type { Link } from "../../../features/companion/link.ts";
 
 interface Stores {
@@ -92,7 +92,7 @@ if (mode === "instrumented") {
   const done = (): Promise<void> => Promise.resolve();
   const counter = { onStart() {}, onEnd: () => void spans++, forceFlush: done, shutdown: done };
   new Instrumentation({ requireParentSpan: false })
-    .setTracerProvider(new BasicTracerProvider({ spanProcessors: [counter] }));
+    .setTracerProvider(new TracerProvider({ spanProcessors: [counter] }));
 }
 
 const { companion, idempotency, close } = await CLIENTS[name]();

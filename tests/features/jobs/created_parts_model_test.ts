@@ -30,19 +30,11 @@
  * @level short
  */
 
-import assert from "node:assert/strict";
-import { environment, test } from "../../fixtures/harness.ts";
+import { test } from "../../fixtures/harness.ts";
 import { History } from "./created_parts_model/history.ts";
 import { LongHistory } from "./created_parts_model/long_history.ts";
 import { World } from "./created_parts_model/world.ts";
-
-const ONLY_SEED = environment("BQ_SIM_SEED");
-const SEED_COUNT = Number(environment("BQ_SIM_SEEDS") ?? 30);
-/** Any change to the library changes the histories, so more seeds run while a fault is missing. */
-const MAX_EXTRA_SEEDS = 300;
-
-const combine = (starts: string[], ends: string[]): string[] =>
-  starts.flatMap((start) => ends.map((end) => `${start} ${end}`));
+import { checkSeeds, combine, MODEL_TEST_OPTIONS } from "./seeded_model.ts";
 
 /** The faults and situations that must occur in some seed. */
 const EXPECTED = [
@@ -67,45 +59,14 @@ const EXPECTED_IN_WEEKS = [
   ...combine(["late part of a"], ["failed top", "done top", "top that has expired"]),
 ];
 
-/** Plays a history, and returns its violations of the rules. */
-type Play = (world: World) => Promise<string[]>;
-
-async function playSeed(seed: number, play: Play): Promise<[World, violations: string[]]> {
-  const world = new World(seed);
-  // Ids decide the order of timers that are due together, so they must follow from the seed too.
-  Object.defineProperty(crypto, "randomUUID", { value: () => world.uuid(), configurable: true });
-  try {
-    return [world, await play(world)];
-  } finally {
-    Reflect.deleteProperty(crypto, "randomUUID");
-  }
-}
-
-async function checkSeeds(play: Play, expected: readonly string[]): Promise<void> {
-  if (ONLY_SEED !== undefined) {
-    const [{ log }, violations] = await playSeed(Number(ONLY_SEED), play);
-    console.log(log.join("\n"));
-    return assert.deepEqual(violations, []);
-  }
-  const missing = new Set(expected);
-  for (let seed = 1; seed <= SEED_COUNT + (missing.size > 0 ? MAX_EXTRA_SEEDS : 0); seed++) {
-    const [{ occurred }, violations] = await playSeed(seed, play);
-    assert.deepEqual(violations.map((violation) => `seed ${seed}, ${violation}`), []);
-    for (const kind of occurred) missing.delete(kind);
-  }
-  assert.deepEqual([...missing], []);
-}
-
-const OPTIONS = { timeoutMs: 2_000 * (SEED_COUNT + MAX_EXTRA_SEEDS) };
-
 test(
   "under random faults, each start of a job runs one list of parts, and no parent hangs",
-  () => checkSeeds((world) => new History(world).play(), EXPECTED),
-  OPTIONS,
+  () => checkSeeds(World, (world) => new History(world).play(), EXPECTED),
+  MODEL_TEST_OPTIONS,
 );
 
 test(
   "over weeks of random faults, a tree of jobs lives while any of it is active, and then expires",
-  () => checkSeeds((world) => new LongHistory(world).play(), EXPECTED_IN_WEEKS),
-  OPTIONS,
+  () => checkSeeds(World, (world) => new LongHistory(world).play(), EXPECTED_IN_WEEKS),
+  MODEL_TEST_OPTIONS,
 );

@@ -9,14 +9,11 @@
 import { BabelQueue, type Clock, memory, MemoryStore, PublishUncertainError } from "@bq/core";
 import { defineCompanion, MemoryCompanionStore, type TimerSwap } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
-import { type FakeClock, fakeClock } from "@bq/core/testing";
 import { markFull, type Subscription } from "@bq/core/transport";
+import { forever, SeededWorld } from "../seeded_model.ts";
 
 /** Longer than the timeout of a store call, so a write can land after its caller has given up. */
 export const STALL_MS = 7_000;
-/** A margin for leases, backoffs and deferrals. A parent that hangs waits for seven days. */
-const SETTLE_WITHIN_MS = 30 * 60_000;
-const STEP_MS = 10_000;
 
 /** A client in a process of its own. A dead process never runs again, and cleans nothing up. */
 export interface Process {
@@ -29,18 +26,11 @@ export interface Process {
   mayDie(moment: string, probability: number): Promise<void>;
 }
 
-const forever = (): Promise<never> => new Promise(() => {});
-
 /** A split writes a record, the parent's timer, and a record and a timer for each part. */
 const isSplit = ({ timers }: TimerSwap): boolean => timers.length >= 4;
 
-export class World {
-  readonly clock: FakeClock = fakeClock();
+export class World extends SeededWorld {
   readonly store: MemoryCompanionStore = new MemoryCompanionStore();
-  /** The kinds of fault and of outcome that have occurred. */
-  readonly occurred: Set<string> = new Set();
-  readonly log: string[] = [];
-  hasFaults = true;
   /** Called with each swap that the store has applied. */
   onSwap: (swap: TimerSwap, by: string) => void = () => {};
   /** Called with each split that the store has refused, because the job's record had changed. */
@@ -51,79 +41,21 @@ export class World {
   readonly broker: BabelQueue = new BabelQueue(memory({ store: this.#broker }), {
     clock: this.clock,
   });
-  readonly #background: Set<Promise<unknown>> = new Set();
   /** Each seed has its own factors for the probabilities, so that some seeds lack a fault. */
   readonly #rates: Record<"kill" | "duplicate" | "store", number>;
   #outage: { readonly kind: "down" | "full"; readonly untilMs: number } | undefined;
-  #randomState: number;
   #processCount = 0;
 
   constructor(seed: number) {
-    this.#randomState = Math.imul(seed, 0x9e3779b1);
+    super(seed);
     const rate = (): number => this.pick(0, 1, 1, 3);
     this.#rates = { kill: rate(), duplicate: rate(), store: rate() };
-  }
-
-  /** Returns a number from 0 up to 1, by the algorithm Mulberry32. */
-  random(): number {
-    let bits = this.#randomState = this.#randomState + 0x6d2b79f5 | 0;
-    bits = Math.imul(bits ^ bits >>> 15, bits | 1);
-    bits ^= bits + Math.imul(bits ^ bits >>> 7, bits | 61);
-    return ((bits ^ bits >>> 14) >>> 0) / 2 ** 32;
-  }
-
-  pick<T>(...choices: T[]): T {
-    return choices[Math.floor(this.random() * choices.length)]!;
-  }
-
-  uuid(): ReturnType<Crypto["randomUUID"]> {
-    const hex = (length: number): string =>
-      Array.from({ length }, () => Math.floor(this.random() * 16).toString(16)).join("");
-    return `${hex(8)}-${hex(4)}-4${hex(3)}-8${hex(3)}-${hex(12)}`;
-  }
-
-  /** Decides whether a fault occurs now. */
-  injects(fault: string, probability: number): boolean {
-    if (!this.hasFaults || this.random() >= probability) return false;
-    this.occurred.add(fault);
-    return true;
-  }
-
-  note(text: string): void {
-    this.log.push(`${(this.clock.elapsed() / 1_000).toFixed(3)} ${text}`);
-  }
-
-  /** Advances the clock until a call of a client has returned. */
-  async advanceUntil(work: Promise<unknown>): Promise<void> {
-    const giveUpAtMs = this.clock.now() + SETTLE_WITHIN_MS;
-    let hasEnded = false;
-    work.catch(() => {}).then(() => hasEnded = true);
-    while (!hasEnded) {
-      if (this.clock.now() > giveUpAtMs) throw new Error("A call of a client never returned");
-      await this.clock.advance(STEP_MS);
-    }
-    await work;
-  }
-
-  /** Advances the clock while there is background work or `isBusy` says so, within a limit. */
-  async advanceWhile(isBusy: () => Promise<boolean>): Promise<void> {
-    const giveUpAtMs = this.clock.now() + SETTLE_WITHIN_MS;
-    while (this.clock.now() < giveUpAtMs && (this.#background.size > 0 || await isBusy())) {
-      await this.clock.advance(STEP_MS);
-    }
   }
 
   /** Closes the clients of the processes that are still alive. */
   stop(processes: readonly Process[]): Promise<void> {
     const living = processes.filter(({ isDead }) => !isDead);
     return this.advanceUntil(Promise.all(living.map(({ bq }) => bq.close())));
-  }
-
-  /** Registers background work, which `advanceWhile` waits for. */
-  track<T>(work: Promise<T>): Promise<T> {
-    const tracked = work.finally(() => this.#background.delete(tracked));
-    this.#background.add(tracked);
-    return tracked;
   }
 
   /**

@@ -23,6 +23,7 @@ import { sqliteRunner } from "../internal/sql/sqlite.ts";
 import { connectToPool } from "../internal/util/sql_errors.ts";
 import { firstOf } from "../internal/util/timeouts.ts";
 import { batchClientName } from "./http_clients.ts";
+import { reportsNoTransaction } from "./reservation.ts";
 
 /** Calls `wake` for notifications on a PostgreSQL channel. Resolves when it stops listening. */
 export type Listen = (channel: string, wake: () => void, signal: AbortSignal) => Promise<void>;
@@ -119,17 +120,43 @@ function describePool(shape: DriverShape): string | undefined {
   return isPool(client) ? "a runner on a pool" : undefined;
 }
 
+/**
+ * Returns true if a relay that reads through `relayRunner` cannot see the uncommitted rows of
+ * `transaction`. Otherwise the two may share a connection, and a poll could publish a row that is
+ * then rolled back.
+ */
+export function isHiddenUntilCommit(
+  transaction: unknown,
+  relayRunner: SqlRunner | undefined,
+): boolean {
+  const writer = toDriverShape(transaction);
+  const reader = toDriverShape(relayRunner);
+  if (reader.dialect === "sqlite") {
+    // An executor waits for any executor's transaction, but not for one that was begun by hand.
+    return isFunction(reader.transaction) && ("client" in writer || reportsNoTransaction(writer));
+  }
+  // An executor hides the size of its pool, which the writer may share after a bare BEGIN.
+  const writerClient = toDriverShape(clientOfRunner(writer) ?? writer);
+  return describePool(reader) !== undefined && poolSize(writerClient) !== 1;
+}
+
 /** Returns true for a driver's pool, unless it has one connection, on which a bare BEGIN works. */
 function isPool(shape: DriverShape): boolean {
+  const size = poolSize(shape);
+  return size !== undefined && size !== 1;
+}
+
+/** Returns a pool's connection limit, NaN if that is unknown, or undefined for any other value. */
+function poolSize(shape: DriverShape): number | undefined {
   // A transaction or a reserved connection may have all the methods of its pool, as in `Bun.sql`.
-  if (isFunction(shape.savepoint) || isFunction(shape.release)) return false;
+  if (isFunction(shape.savepoint) || isFunction(shape.release)) return undefined;
   if (isFunction(shape.getConnection)) {
     // A pool of `mysql2/promise` wraps a pool with callbacks, which is what Drizzle may hold.
-    return Number((shape.pool ?? shape).config?.connectionLimit) !== 1;
+    return Number((shape.pool ?? shape).config?.connectionLimit);
   }
   const isPgPool = isFunction(shape.connect) && typeof shape.totalCount === "number";
   const isPostgresPool = isFunction(shape.unsafe) && isFunction(shape.begin);
-  return (isPgPool || isPostgresPool) && Number(shape.options?.max) !== 1;
+  return isPgPool || isPostgresPool ? Number(shape.options?.max) : undefined;
 }
 
 function isFunction(member: unknown): boolean {

@@ -45,7 +45,7 @@ import { refusalOf } from "../transports/kit/refusal_kinds.ts";
 import type { LeasingOutboxStore, OutboxStore } from "./store.ts";
 import { SharedTimer } from "./shared_timer.ts";
 import { type KeepWaiting, type RelayStore, timedStore } from "./timed_store.ts";
-import { WAKE_INTERVAL_MS, Waker } from "./waker.ts";
+import { Waker } from "./waker.ts";
 
 /** The result of `flush` or `drain`. */
 export interface OutboxRelayResult {
@@ -181,7 +181,8 @@ export class OutboxRelay {
     const stop = createRelayStop(this.#client, signals);
     this.#stopSignals = stop;
     this.#unhealthyReason = "the database has not responded yet";
-    const waker = new Waker(this.#client.clock);
+    const waker = new Waker(this.#client.clock, this.#options.pollIntervalMs);
+    const stopFollowingWrites = waker.followWrites(this.#untimedStore);
     const backgroundTasks = outsideTrace(
       () => [
         this.#listenForWrites(waker, stop.stopping),
@@ -193,6 +194,7 @@ export class OutboxRelay {
       // the loop's timeouts, which is cheaper than a timer for each.
       await outsideTrace(() => this.#timer.reuseDuring(this.#relayUntilStopped(waker, stop)));
     } finally {
+      stopFollowingWrites();
       await stop.abortAndAwait(Promise.all(backgroundTasks));
       this.#stopSignals = undefined;
     }
@@ -321,10 +323,9 @@ export class OutboxRelay {
   /** The loop of `run`. It backs off after a failure, and throws only if the failure is fatal. */
   async #relayUntilStopped(waker: Waker, stop: RelayStop): Promise<void> {
     const { stopping: signal } = stop;
-    const { batchSize, pollIntervalMs } = this.#options;
+    const { batchSize } = this.#options;
     const store = this.#storeForClaims(signal);
     let failureStreak = 0;
-    let idleSleepMs = pollIntervalMs;
     let nextClaim: Promise<Batch> | undefined;
     let fatalError: Error | undefined;
     while (!signal.aborted && fatalError === undefined) {
@@ -340,14 +341,11 @@ export class OutboxRelay {
         else if (batch.records.length === 0) {
           // A prefetched claim ran while the previous batch still blocked the later rows of its
           // keys. Those may be due now, so sleep only after a fresh claim has found nothing.
-          if (prefetchedClaim === undefined) {
-            await sleepUnlessWoken(Math.min(idleSleepMs, pollIntervalMs), signal);
-            idleSleepMs *= 2;
-          }
+          if (prefetchedClaim === undefined) await sleepUnlessWoken(signal);
         } else {
           // Notifications are throttled, so a write may go unannounced. Poll again soon after
           // finding rows, and double the delay after each empty poll, up to `pollIntervalMs`.
-          idleSleepMs = WAKE_INTERVAL_MS;
+          waker.expectRows();
           if (this.#shouldPrefetchAfter(batch)) {
             nextClaim = suppressUnhandledRejection(this.#claim(store, batchSize, true));
             // Yield the event loop so that the claim query is sent, and runs while the relay

@@ -22,8 +22,8 @@ export interface OutboxRelayOptions {
    */
   readonly batchSize?: number;
   /**
-   * How often the relay polls an empty outbox. If the store listens for PostgreSQL notifications,
-   * the relay usually finds new rows without waiting for a poll.
+   * How often the relay polls an empty outbox. It usually finds a row sooner if its own store wrote
+   * the row, or if that store listens for PostgreSQL notifications.
    *
    * @default {1000}
    */

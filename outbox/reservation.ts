@@ -40,7 +40,8 @@ export function mayBeSynchronous(transaction: unknown): boolean {
   return shape.client === undefined && shape.transaction === undefined;
 }
 
-function reportsNoTransaction({ isTransaction, inTransaction }: SqliteShape): boolean {
+/** Returns true for a driver's database that has no open transaction. */
+export function reportsNoTransaction({ isTransaction, inTransaction }: SqliteShape): boolean {
   return (isTransaction ?? inTransaction) === false;
 }
 

@@ -22,12 +22,12 @@ import {
 } from "../internal/util/option_checks.ts";
 import { withConflictRetries } from "../internal/sql/conflicts.ts";
 import { type MigrationAdvice, withMigrationAdvice } from "../internal/sql/missing_table.ts";
-import type { SqlDialect, SqlRow, SqlRunner } from "../internal/sql/mod.ts";
+import type { SqlDialect, SqlRow, SqlRunner, SqlValue } from "../internal/sql/mod.ts";
 import { queryStoreRows } from "../internal/sql/names.ts";
 import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
 import { batchClientRunner } from "./http_clients.ts";
 import { Claims } from "./claims.ts";
-import { type Listen, toRunner, toTransactionRunner } from "./clients.ts";
+import { isHiddenUntilCommit, type Listen, toRunner, toTransactionRunner } from "./clients.ts";
 import { toColumns, toErrorColumn, toRecord } from "./columns.ts";
 import {
   buildRowValues,
@@ -48,7 +48,7 @@ import {
   recordColumns,
   wholeMs,
 } from "./statements.ts";
-import { WAKE_INTERVAL_MS } from "./waker.ts";
+import { announceWrite, WAKE_INTERVAL_MS } from "./waker.ts";
 import { Sweep, totalBodyBytes } from "./sweep.ts";
 import type {
   LeasingOutboxStore,
@@ -59,6 +59,7 @@ import type {
   OutboxRecord,
   OutboxReservation,
   OutboxStatement,
+  RowOfKey,
 } from "./store.ts";
 
 /** Options of a SQL outbox store. */
@@ -214,7 +215,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   /**
-   * Writes one row into the caller's transaction.
+   * Writes one row into the caller's transaction, and wakes the relays that run on this store.
    *
    * @param encoded The encoded envelope.
    * @param queue Queue to publish to.
@@ -237,7 +238,13 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     if (target instanceof Reservation) {
       return await target.fill(WRITTEN_COLUMNS, expressions, values);
     }
-    const insert = insertInto(this.#tableName.quoted, expressions);
+    const id = await this.#insert(target, insertInto(this.#tableName.quoted, expressions), values);
+    if (isHiddenUntilCommit(transaction, this.#runner)) announceWrite(this);
+    return id;
+  }
+
+  /** Runs the INSERT of one row, and returns the row's id. */
+  async #insert(target: SqlRunner, insert: string, values: readonly SqlValue[]): Promise<string> {
     if (this.#dialectName === "mysql") {
       await target.execute(insert, values);
       return String((await queryStoreRows(target, "SELECT LAST_INSERT_ID() AS id"))[0]?.["id"]);
@@ -292,6 +299,11 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     const { key } = toColumns(queue, details);
     const runner = this.#withAdvice(toRunner(this.#dialectName, transaction));
     return new Reservation(runner, transaction, this.#tableName.quoted, [queue, key]);
+  }
+
+  /** @internal */
+  async rowsOfKey(queue: string, key: string): Promise<readonly RowOfKey[]> {
+    return await this.#claims.rowsOfKey(queue, key);
   }
 
   /**

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { runnerOn } from "../internal/sql/executor.ts";
 import {
   type SqlDialect,
   type SqliteDatabase,
@@ -78,6 +79,8 @@ function createStore(
   const runner: SqlRunner = isDriverClient && dialect === "sqlite"
     ? sqliteExecutor(client as SqliteDatabase)
     : plainRunner;
+  // The store wakes its relays only if it knows that their client is a pool.
+  if (isDriverClient) runnerOn(client, runner);
   const listen = isDriverClient && dialect === "postgres" ? createListener(client) : undefined;
   return new SqlOutboxStore(dialect, runner, listen, options);
 }

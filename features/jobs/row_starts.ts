@@ -15,14 +15,14 @@ import { decodeRow } from "./outbox_rows.ts";
 import type { JobPublisher } from "./publishing.ts";
 import type { Records } from "./record_store.ts";
 
-/** How long a batch waits to learn whether the companion is back. */
+/** How long batches wait for a read that checks whether the companion is back. */
 const PROBE_WAIT_MS = 500;
 
 export class RowStarts {
   readonly #records: Records;
   readonly #publisher: JobPublisher;
-  /** The read that checks whether the companion is back. There is at most one. */
-  #probe: Promise<unknown> | undefined;
+  /** Set while such a read is in flight. It resolves with the read, or after `PROBE_WAIT_MS`. */
+  #probeWait: Promise<unknown> | undefined;
 
   constructor(records: Records, publisher: JobPublisher) {
     this.#records = records;
@@ -31,7 +31,7 @@ export class RowStarts {
 
   async start(...[rows]: Parameters<JobRowStarter>): ReturnType<JobRowStarter> {
     const { calls } = this.#records.link;
-    if (calls.isDown) await this.#awaitProbe();
+    if (calls.isDown) await (this.#probeWait ??= this.#probe());
     const knownError = calls.isDown ? calls.error : undefined;
     // Writes that pass the same object as their key may be batched into one call of the store.
     const batchKey = {};
@@ -47,10 +47,10 @@ export class RowStarts {
   }
 
   /** Nothing else in the relay's process may use the companion, and notice that it is back. */
-  async #awaitProbe(): Promise<void> {
+  #probe(): Promise<unknown> {
     const records = this.#records;
-    this.#probe ??= records.read("probe").catch(() => {}).then(() => this.#probe = undefined);
-    await sleep(records.clock, PROBE_WAIT_MS, this.#probe);
+    const reading = records.read("probe").finally(() => this.#probeWait = undefined);
+    return sleep(records.clock, PROBE_WAIT_MS, reading);
   }
 }
 

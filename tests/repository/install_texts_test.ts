@@ -11,7 +11,6 @@
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
 import { filesIn, publishedFiles } from "../../tools/files.ts";
 import { isPublished } from "../../tools/release/publication.ts";
 import { describesPastReleases, readTexts } from "../../tools/release/texts.ts";
@@ -75,7 +74,8 @@ if (!isPublished(texts)) {
 
   test("pasting step 1 of the quick start again changes neither deno.json", () => {
     const step = /^## Quick start[^]*?^```sh\n([^]*?)^```/m.exec(texts.get("README.md")!)![1]!;
-    const folder = mkdtempSync(`${tmpdir()}/bq-quick-start-`);
+    mkdirSync(`${root}.out`, { recursive: true });
+    const folder = mkdtempSync(`${root}.out/quick-start-`);
     const pasteIn = (name: string) => spawnSync("sh", ["-c", step], { cwd: `${folder}/${name}` });
     const configOf = (name: string) => readFileSync(`${folder}/${name}/deno.json`, "utf8");
     try {

@@ -1,0 +1,273 @@
+/**
+ * Tests jobs that are published with `transaction` (`features/jobs/outbox_rows.ts` and its
+ * neighbours) on the in-memory outbox store: refusals, the relay's failures, and the readers' costs.
+ * `outbox_model_test.ts` checks the protocol, and other tests use real transactions.
+ *
+ * A job is _committed_ while its row waits in the outbox for a relay.
+ *
+ * @module
+ * @level unit
+ */
+
+import assert from "node:assert/strict";
+import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
+import { type JobPublishOptions, Jobs } from "@bq/core/jobs";
+import { InMemoryOutboxStore, Outbox, OutboxRelay } from "@bq/core/outbox";
+import { mapProvider } from "@bq/core/schema";
+import { test } from "../../fixtures/harness.ts";
+import { bodiesOf, PAGE, work } from "./documents.ts";
+import { type Fixture, HOUR, JOB, rejectAsStoreDown, withJobs } from "./fixture.ts";
+
+const ID = "report-7";
+
+interface OutboxFixture extends Fixture {
+  readonly rows: InMemoryOutboxStore;
+  readonly outbox: Outbox;
+  readonly relay: OutboxRelay;
+  /** The number of times that a reader has looked for rows. */
+  readonly lookups: { count: number; fault?: () => Promise<never> };
+  commit(options?: JobPublishOptions, data?: object, urn?: string): Promise<string>;
+}
+
+function testOutbox(title: string, check: (fixture: OutboxFixture) => Promise<void>): void {
+  test(title, () =>
+    withJobs({}, (fixture) => {
+      const rows = new InMemoryOutboxStore();
+      const lookups: OutboxFixture["lookups"] = { count: 0 };
+      const rowsOfKey = rows.rowsOfKey.bind(rows);
+      rows.rowsOfKey = (...args) => (lookups.count++, lookups.fault?.() ?? rowsOfKey(...args));
+      const outbox = new Outbox(fixture.bq, rows);
+      const jobs = new Jobs(fixture.bq, { outbox });
+      return check(Object.assign(fixture, {
+        jobs,
+        rows,
+        outbox,
+        lookups,
+        relay: new OutboxRelay(fixture.bq, rows),
+        commit: (options = {}, data = {}, urn = JOB) =>
+          jobs.publish(urn, data, { messageId: ID, ...options, transaction: null }),
+      }));
+    }));
+}
+
+for (
+  const { what, options, cure } of [
+    { what: "a key", options: { key: "account-7" }, cure: /outbox\.publish\(\)/ },
+    { what: "parts", options: { after: [] }, cure: /'after' of jobs\.handle\(\)/ },
+  ]
+) {
+  testOutbox(`a job with ${what} is refused in a transaction`, async ({ commit, rows }) => {
+    await assert.rejects(commit(options), { code: "invalid_option", message: cure });
+    assert.equal(rows.pendingCount(), 0);
+  });
+}
+
+testOutbox("a key that a plugin adds is refused too", async ({ bq, commit, rows }) => {
+  bq.use({ name: "keys", publish: (_, next) => next({ key: "account-7" }) });
+  await assert.rejects(commit(), { code: "invalid_option", message: /'key'/ });
+  assert.equal(rows.pendingCount(), 0);
+});
+
+testOutbox("a transaction is refused without an outbox", async ({ bq }) => {
+  await assert.rejects(new Jobs(bq).publish(JOB, {}, { transaction: {} }), {
+    code: "invalid_option",
+    message: /new Jobs\(bq, \{ outbox \}\)/,
+  });
+});
+
+for (
+  const { what, create, message } of [
+    { what: "a store", create: ({ rows }: OutboxFixture) => rows as never, message: /no Outbox/ },
+    {
+      what: "another client's outbox",
+      create: ({ client, rows }: OutboxFixture) => new Outbox(client().bq, rows),
+      message: /another client/,
+    },
+    {
+      what: "an outbox with a custom store",
+      create: ({ bq }: OutboxFixture) => new Outbox(bq, { save: () => Promise.resolve("1") }),
+      message: /postgresStore/,
+    },
+  ]
+) {
+  testOutbox(`the option 'outbox' refuses ${what}`, (fixture) => {
+    const outbox = create(fixture);
+    assert.throws(() => new Jobs(fixture.bq, { outbox }), { code: "invalid_option", message });
+    return Promise.resolve();
+  });
+}
+
+testOutbox("a publish writes one row, and never calls the companion", async (fixture) => {
+  fixture.calls.length = 0;
+  await fixture.commit();
+  assert.equal(fixture.rows.pendingCount(), 1);
+  assert.deepEqual(fixture.calls, []);
+});
+
+testOutbox(
+  "a committed job keeps its trace and headers, and its row is encrypted",
+  async (fixture) => {
+    const { bq, jobs, rows, relay } = fixture;
+    const schemas = mapProvider({ [JOB]: { properties: { email: { "x-gdpr-sensitive": true } } } });
+    bq.use(gdpr({ schemas, cipher: new AesGcmCipher(new Uint8Array(32)) }));
+    const received: unknown[] = [];
+    jobs.handle(
+      JOB,
+      (data, { traceId, headers }) => void received.push({ ...data, ...headers, traceId }),
+    );
+    const traceId = crypto.randomUUID();
+    await fixture.commit({ traceId, headers: { tenant: "7" } }, { email: "ada@example.com" });
+    assert.doesNotMatch(JSON.stringify(await rows.fetchUnpublished(1)), /ada@example/);
+
+    await relay.drain();
+    await bq.consume({ waitMs: 0 });
+    assert.deepEqual(received, [{ email: "ada@example.com", tenant: "7", traceId }]);
+  },
+);
+
+testOutbox("a committed job is waiting and has no parts", async ({ jobs, commit, clock }) => {
+  await commit();
+  const updatedAtMs = clock.now();
+  assert.deepEqual(await jobs.status(ID), { id: ID, state: "waiting", attempt: 0, updatedAtMs });
+  assert.deepEqual(await jobs.parts(ID), []);
+});
+
+testOutbox("a committed job keeps its delay", async (fixture) => {
+  fixture.jobs.handle(JOB, () => "done");
+  await fixture.commit({ delayMs: HOUR });
+  await fixture.relay.drain();
+  await fixture.run(HOUR - 1_000);
+  assert.equal((await fixture.jobs.status(ID))?.state, "waiting");
+  await fixture.clock.advance(2_000);
+  assert.equal(await fixture.jobs.result(ID), "done");
+});
+
+testOutbox("a row whose id belongs to another URN is parked", async (fixture) => {
+  await fixture.jobs.publish(PAGE, {}, { messageId: ID });
+  await fixture.commit();
+  await fixture.relay.drain();
+  assert.match(fixture.seen.of("outboxParked")[0]!.error.message, /already has that id/);
+});
+
+testOutbox("a relay without Jobs keeps a job's row, and sends the plain rows", async (fixture) => {
+  const { bq, seen } = fixture.client();
+  delete bq.internals.startJobRows;
+  await fixture.commit();
+  await fixture.outbox.publish(null, PAGE, {});
+
+  const result = await new OutboxRelay(bq, fixture.rows, { maxAttempts: 1 }).drain();
+
+  assert.deepEqual(result, { published: 1, failed: 1, attempted: 2 });
+  assert.match(seen.of("outboxFailed")[0]!.error.message, /new Jobs\(bq\)/);
+  assert.deepEqual(seen.of("outboxParked"), []);
+});
+
+testOutbox(
+  "plain rows flow while the companion is down, and jobs start after it",
+  async (fixture) => {
+    const { bq, relay, clock } = fixture;
+    await fixture.commit();
+    await fixture.outbox.publish(null, PAGE, {}, { queue: "pages" });
+    fixture.fault = rejectAsStoreDown;
+    await relay.drain();
+    assert.equal((await bodiesOf(bq, "pages")).length, 1);
+    assert.equal(fixture.rows.pendingCount(), 1);
+
+    // Only the relay's own probe can notice that the companion is back.
+    fixture.fault = undefined;
+    await clock.advance(60_000);
+    await relay.drain();
+    assert.equal((await bodiesOf(bq, "default")).length, 1);
+  },
+);
+
+testOutbox("a plain message for a queue named '(jobs)' is sent unchanged", async (fixture) => {
+  await fixture.outbox.publish(null, PAGE, {}, { queue: "(jobs)" });
+  await fixture.relay.drain();
+  assert.equal((await bodiesOf(fixture.bq, "(jobs)")).length, 1);
+});
+
+testOutbox("a reader warns once of a row that is over ten seconds old", async (fixture) => {
+  const { jobs, clock, seen } = fixture;
+  await fixture.commit();
+  await clock.advance(10_000);
+  await jobs.status(ID);
+  assert.deepEqual(seen.of("warning"), []);
+
+  await clock.advance(1);
+  for (const _ of [1, 2]) await jobs.status(ID);
+  assert.deepEqual(seen.of("warning").map(({ code }) => code), ["jobWaitsInOutbox"]);
+  assert.match(seen.of("warning")[0]!.message, /Run an OutboxRelay/);
+});
+
+testOutbox(
+  "that warning quotes the row's last error",
+  async ({ jobs, rows, clock, seen, commit }) => {
+    await commit();
+    await rows.markFailed("ob-1", "store down");
+    await clock.advance(11_000);
+    await jobs.status(ID);
+    assert.match(seen.of("warning")[0]!.message, /store down/);
+  },
+);
+
+testOutbox("the readers of an unfinished job look for no row", async (fixture) => {
+  const { jobs } = fixture;
+  jobs.handle(JOB, () => "done");
+  await jobs.publish(JOB, {}, { messageId: ID, delayMs: 1_000 });
+  await jobs.status(ID);
+  await Promise.all([jobs.result(ID), work(fixture)]);
+  assert.equal(fixture.lookups.count, 0);
+});
+
+testOutbox(
+  "a watcher looks for a committed job's row once a second, and waits out an outage",
+  async (fixture) => {
+    const { jobs, clock, lookups } = fixture;
+    jobs.handle(JOB, () => "done");
+    await fixture.commit();
+    const result = jobs.result(ID);
+    await clock.advance(900);
+    assert.equal(lookups.count, 1);
+
+    lookups.fault = rejectAsStoreDown;
+    await clock.advance(3_000);
+    delete lookups.fault;
+    await fixture.relay.drain();
+    await work(fixture);
+    assert.equal(await result, "done");
+  },
+);
+
+for (const method of ["status", "result", "cancel", "erase"] as const) {
+  testOutbox(
+    `${method}() rejects after five seconds if its first lookup hangs`,
+    async (fixture) => {
+      fixture.lookups.fault = () => new Promise(() => {});
+      const call = assert.rejects(fixture.jobs[method](ID), {
+        code: "connection",
+        message: /after that transaction/,
+      });
+      await Promise.all([call, fixture.clock.advance(5_000)]);
+    },
+  );
+}
+
+testOutbox(
+  "erase() clears a done parent whose id is committed again, and stops that row",
+  async (fixture) => {
+    const { jobs } = fixture;
+    jobs.handle(JOB, () => "ada@example.com");
+    await jobs.publish(JOB, {}, { messageId: ID, after: [{ message: JOB, data: {} }] });
+    await work(fixture);
+    const [part] = await jobs.parts(ID);
+    await fixture.commit({ restart: "finished" });
+
+    assert.equal(await jobs.erase(ID), true);
+    await fixture.relay.drain();
+
+    assert.equal((await jobs.status(part!.id))?.result, undefined);
+    assert.equal((await jobs.status(ID))?.state, "cancelled");
+    assert.deepEqual(await bodiesOf(fixture.bq, "default"), []);
+  },
+);

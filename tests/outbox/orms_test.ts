@@ -3,7 +3,7 @@
  *
  * `programs/orms.ts` runs a recipe on a real database. It writes two messages and an idempotency
  * record in each of two transactions, commits the first, rolls back the second, and prints a
- * report.
+ * report. It also plays `job_scenario.ts`.
  *
  * @module
  * @level short
@@ -40,7 +40,7 @@ for (const kind of ["postgres", "mysql", "mariadb", "sqlite"] as const) {
     // Sequelize needs the package `sqlite3`, whose install downloads or compiles a binary.
     if (orm === "sequelize" && kind === "sqlite") continue;
     test(
-      `the recipe for ${orm} commits and rolls back on ${kind}, and the error for an unwrapped object names it`,
+      `the recipe for ${orm} commits and rolls back messages and jobs on ${kind}, and the error for an unwrapped object names it`,
       async () => {
         mkdirSync(`${root}.out`, { recursive: true });
         const folder = mkdtempSync(`${root}.out/orm-`);
@@ -58,6 +58,7 @@ for (const kind of ["postgres", "mysql", "mariadb", "sqlite"] as const) {
             published: [{ id: "committed", text: 'it\'s $1? :a \\ "é😀"' }, { id: "committed" }],
             seen: { committed: true, undone: false },
             rollback: "Error: undo",
+            jobsFailure: "none",
           });
 
           // The recipe throws if it is used outside a transaction.

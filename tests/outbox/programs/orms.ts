@@ -1,6 +1,6 @@
 /**
- * A child process for `orms_test.ts`. It uses the outbox and the idempotency store in one ORM's
- * transactions, and prints the results as JSON. A _recipe_ is the file in `examples/orms/`
+ * A child process for `orms_test.ts`. It uses the outbox, jobs and the idempotency store in one
+ * ORM's transactions, and prints the results as JSON. A _recipe_ is the file in `examples/orms/`
  * that wraps the ORM's transaction in a `SqlRunner`.
  *
  * Arguments: the ORM, the dialect, the database's URL or path, and the module with the recipes.
@@ -15,6 +15,7 @@ import { sqlStore } from "@bq/core/idempotency";
 import { mysqlStore, Outbox, OutboxRelay, postgresStore, sqliteStore } from "@bq/core/outbox";
 import { type SqlDialect, sqliteExecutor, type SqlRunner } from "@bq/core/sql";
 import { CLIENT_OPENERS, type OpenDatabase, tableName } from "../../fixtures/databases.ts";
+import { assertJobsFollowTransaction } from "../job_scenario.ts";
 import { ORMS } from "../orms.ts";
 
 const URN = "urn:babel:orders:created";
@@ -95,6 +96,10 @@ const published: unknown[] = [];
 bq.handle(URN, (data) => void published.push(data));
 await bq.consume({ waitMs: 0 });
 
+const jobsFailure = await failureOf(() =>
+  assertJobsFollowTransaction(store, (work) => orm.transaction(work))
+);
+
 // Pass the ORM's own objects without the recipe's wrapper. Every call should be refused.
 const refusals: Record<string, string> = {};
 await failureOf(() =>
@@ -116,7 +121,7 @@ const seen = {
   committed: await idempotencyStore.seen("committed"),
   undone: await idempotencyStore.seen("undone"),
 };
-console.log(JSON.stringify({ published, seen, rollback, outside, rival, refusals }));
+console.log(JSON.stringify({ published, seen, rollback, jobsFailure, outside, rival, refusals }));
 await orm.close();
 await executor.execute(`DROP TABLE ${table}`);
 await executor.execute(`DROP TABLE ${table}_marks`);

@@ -170,7 +170,7 @@ testOutbox(
     await fixture.outbox.publish(null, PAGE, {}, { queue: "pages" });
     fixture.fault = rejectAsStoreDown;
     await relay.drain();
-    assert.equal((await bodiesOf(bq, "pages")).length, 1);
+    assert.equal((await bq.transport.size!("pages")).ready, 1);
     assert.equal(fixture.rows.pendingCount(), 1);
 
     // Only the relay's own probe can notice that the companion is back.
@@ -244,7 +244,7 @@ for (const method of ["status", "result", "cancel", "erase"] as const) {
     `${method}() rejects after five seconds if its first lookup hangs`,
     async (fixture) => {
       fixture.lookups.fault = () => new Promise(() => {});
-      const call = assert.rejects(fixture.jobs[method](ID), {
+      const call = assert.rejects((fixture.jobs[method] as Jobs["erase"]).call(fixture.jobs, ID), {
         code: "connection",
         message: /after that transaction/,
       });

@@ -343,9 +343,7 @@ export class OutboxRelay {
           // keys. Those may be due now, so sleep only after a fresh claim has found nothing.
           if (prefetchedClaim === undefined) await sleepUnlessWoken(signal);
         } else {
-          // Notifications are throttled, so a write may go unannounced. Poll again soon after
-          // finding rows, and double the delay after each empty poll, up to `pollIntervalMs`.
-          waker.expectRows();
+          waker.onRowsClaimed(batch.records);
           if (this.#shouldPrefetchAfter(batch)) {
             nextClaim = suppressUnhandledRejection(this.#claim(store, batchSize, true));
             // Yield the event loop so that the claim query is sent, and runs while the relay

@@ -239,7 +239,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
       return await target.fill(WRITTEN_COLUMNS, expressions, values);
     }
     const id = await this.#insert(target, insertInto(this.#tableName.quoted, expressions), values);
-    if (isHiddenUntilCommit(transaction, this.#runner)) announceWrite(this);
+    if (isHiddenUntilCommit(transaction, this.#runner)) announceWrite(this, id);
     return id;
   }
 

@@ -3,7 +3,8 @@
  *
  * A relay learns of a row in two ways. PostgreSQL notifies it of a commit. Its own store also
  * announces each write, on any database. The store cannot see the commit that follows, so the relay
- * then polls at doubling intervals until it is back at `pollIntervalMs`.
+ * polls at short intervals until it has claimed the row or `COMMIT_WAIT_MS` has passed. The
+ * intervals then double until they are back at `pollIntervalMs`.
  *
  * @module
  */
@@ -21,12 +22,18 @@ import { firstOf, sleep } from "../internal/util/timeouts.ts";
  */
 export const WAKE_INTERVAL_MS = 10;
 
+/**
+ * How long a relay keeps its shortest interval for a row that its store has written. The limit
+ * bounds the polls that are wasted if the row is rolled back, or if another relay claims it.
+ */
+const COMMIT_WAIT_MS = 250;
+
 /** The wakers of each store's running relays. */
 const wakersByStore: WeakMap<object, Set<Waker>> = new WeakMap();
 
 /** Tells the running relays of `store` that it has written a row, which may be committed soon. */
-export function announceWrite(store: object): void {
-  wakersByStore.get(store)?.forEach((waker) => waker.expectRows());
+export function announceWrite(store: object, rowId: string): void {
+  wakersByStore.get(store)?.forEach((waker) => waker.onRowWritten(rowId));
 }
 
 /** A relay's sleep between polls, which `wake` can interrupt even before it has begun. */
@@ -39,6 +46,8 @@ export class Waker {
   #nextSleepMs: number = Infinity;
   /** Length of the sleep in progress, or 0 if there is none. */
   #currentSleepMs = 0;
+  /** Maps each written but unclaimed row's id to the end of the wait for it, earliest first. */
+  readonly #awaitedRows: Map<string, number> = new Map();
 
   constructor(clock: Clock, pollIntervalMs: number) {
     this.#clock = clock;
@@ -56,12 +65,29 @@ export class Waker {
   }
 
   /**
-   * Restarts the doubling intervals. It does not interrupt the shortest sleep, so that a transaction
-   * with many rows causes one poll per interval, and not one per row.
+   * Starts to wait for a row's commit. It does not interrupt the shortest sleep, so that a
+   * transaction with many rows causes one poll per interval, and not one per row.
    */
-  expectRows(): void {
-    this.#nextSleepMs = WAKE_INTERVAL_MS;
+  onRowWritten(id: string): void {
+    // SQLite reuses the id of a row that was rolled back, and `set` alone would keep its position.
+    this.#awaitedRows.delete(id);
+    this.#forgetOverdueRows();
+    this.#awaitedRows.set(id, this.#clock.elapsed() + COMMIT_WAIT_MS);
     if (this.#currentSleepMs > WAKE_INTERVAL_MS) this.wake();
+  }
+
+  /** Restarts the doubling intervals, because throttling may hide the next rows' notification. */
+  onRowsClaimed(rows: readonly { readonly id: string }[]): void {
+    for (const { id } of rows) this.#awaitedRows.delete(id);
+    this.#nextSleepMs = WAKE_INTERVAL_MS;
+  }
+
+  #forgetOverdueRows(): void {
+    const nowMs = this.#clock.elapsed();
+    for (const [id, untilMs] of this.#awaitedRows) {
+      if (untilMs > nowMs) break;
+      this.#awaitedRows.delete(id);
+    }
   }
 
   /**
@@ -74,6 +100,8 @@ export class Waker {
     if (this.#wakeController.signal.aborted) this.#wakeController = new AbortController();
     const { signal: wakeSignal } = this.#wakeController;
     return async (signal) => {
+      if (this.#awaitedRows.size > 0) this.#nextSleepMs = WAKE_INTERVAL_MS;
+      this.#forgetOverdueRows();
       this.#currentSleepMs = Math.min(this.#nextSleepMs, this.#pollIntervalMs);
       this.#nextSleepMs *= 2;
       const wakeOrAbort = firstOf([wakeSignal, signal]);

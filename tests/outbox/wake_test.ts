@@ -27,8 +27,10 @@ interface IdleRelay {
   readonly outbox: Outbox;
   /** The relay's sleeps since its first one. Publishing a batch also adds one, for a timeout. */
   readonly sleepsMs: readonly number[];
-  advance(ms: number): Promise<void>;
-  untilAsleep(): Promise<void>;
+  /** Waits until the relay is in a sleep of this length. */
+  untilAsleep(ms: number): Promise<void>;
+  /** Waits for each of these sleeps in turn, and advances the clock to its end. */
+  finishSleeps(lengthsMs: readonly number[]): Promise<void>;
   countPublished(): Promise<number>;
 }
 
@@ -43,29 +45,37 @@ function withIdleRelay(
     const store: SqlOutboxStore = STORE_FACTORIES[dialect](client, options);
     await store.migrate();
     const sleepsMs: number[] = [];
-    let currentSleep: AbortSignal | undefined;
+    const pendingSleeps: Set<{ ms: number; signal: AbortSignal | undefined }> = new Set();
     const sleep = clock.sleep.bind(clock);
     clock.sleep = (ms, signal) => {
       if (ms > POLL_INTERVAL_MS) return sleep(ms, signal);
+      const pending = { ms, signal };
       sleepsMs.push(ms);
-      currentSleep = signal;
-      return sleep(ms, signal).finally(() => currentSleep = undefined);
+      pendingSleeps.add(pending);
+      return sleep(ms, signal).finally(() => pendingSleeps.delete(pending));
     };
-    const untilAsleep = async (): Promise<void> => {
-      await nextEventLoopTurn();
-      await eventually(() => assert.equal(currentSleep?.aborted, false));
-    };
+    const untilAsleep = (expectedMs: number): Promise<void> =>
+      eventually(() => {
+        const pendingMs = [...pendingSleeps].filter(({ signal }) => !signal?.aborted)
+          .map(({ ms }) => ms);
+        assert.ok(pendingMs.includes(expectedMs), `the pending sleeps are [${pendingMs}]`);
+      });
     const relayOptions = { pollIntervalMs: POLL_INTERVAL_MS, backlogIntervalMs: 0 };
     const stop = new AbortController();
     const running = new OutboxRelay(bq, store, relayOptions).run({ signal: stop.signal });
     try {
-      await untilAsleep();
+      await untilAsleep(POLL_INTERVAL_MS);
       assert.deepEqual(sleepsMs.splice(0), [POLL_INTERVAL_MS]);
       await body({
         outbox: new Outbox(bq, store),
         sleepsMs,
         untilAsleep,
-        advance: (ms) => clock.advance(ms),
+        async finishSleeps(lengthsMs) {
+          for (const ms of lengthsMs) {
+            await untilAsleep(ms);
+            await clock.advance(ms);
+          }
+        },
         countPublished: async () => (await bq.size()).ready ?? 0,
       });
     } finally {
@@ -86,8 +96,7 @@ for (const { name, ignore, open } of clients) {
         await withIdleRelay(database.executor.dialect, database[given], async (relay) => {
           await database.executor.transaction((tx) => relay.outbox.publish(tx, URN, {}));
           // The immediate poll may run before the commit, and the next one finds the row.
-          await eventually(() => assert.ok(relay.sleepsMs.includes(10), `${relay.sleepsMs}`));
-          await relay.advance(10);
+          await relay.finishSleeps([10]);
           await eventually(async () => assert.equal(await relay.countPublished(), 1));
         }).finally(database.close);
       },
@@ -107,12 +116,10 @@ test("after a rollback, the relay publishes nothing and its sleeps double up to 
       }),
       /out of stock/,
     );
-    const expectedMs = [10, 20, 40, 80, 160, 320, 400, 400];
-    for (const sleepMs of expectedMs.slice(0, -1)) {
-      await relay.untilAsleep();
-      await relay.advance(sleepMs);
-    }
-    await relay.untilAsleep();
+    // The relay waits 250 ms for the commit, and starts to double with the sleep after that.
+    const expectedMs = [...Array(250 / 10).fill(10), 10, 20, 40, 80, 160, 320, 400, 400];
+    await relay.finishSleeps(expectedMs.slice(0, -1));
+    await relay.untilAsleep(POLL_INTERVAL_MS);
     assert.deepEqual(relay.sleepsMs, expectedMs);
     assert.equal(await relay.countPublished(), 0);
   }).finally(close);
@@ -121,12 +128,35 @@ test("after a rollback, the relay publishes nothing and its sleeps double up to 
 const postgresServer = clients.find(({ name }) => name === "postgres")!;
 const mysqlServer = clients.find(({ name }) => name === "mysql2")!;
 
+test(
+  "the relay polls every 10 ms until its row is committed, although it claims another row",
+  async () => {
+    const { client, executor, close } = await postgresServer.open();
+    await withIdleRelay("postgres", client, async (relay) => {
+      await executor.transaction(async (slowTx) => {
+        await relay.outbox.publish(slowTx, URN, {});
+        await executor.transaction((tx) => relay.outbox.publish(tx, URN, {}));
+        await relay.finishSleeps(Array(10).fill(10));
+        await relay.untilAsleep(10);
+        assert.equal(await relay.countPublished(), 1);
+      });
+      await relay.finishSleeps([10]);
+      await eventually(async () => assert.equal(await relay.countPublished(), 2));
+
+      // No row is awaited any more, so the sleeps double.
+      await relay.finishSleeps([10]);
+      await eventually(() => assert.equal(relay.sleepsMs.at(-1), 20));
+    }).finally(close);
+  },
+  { ignore: postgresServer.ignore },
+);
+
 test("a transaction that writes 50 rows within 10 ms causes one poll", async () => {
   const { client, executor, close } = await postgresServer.open();
   await withIdleRelay("postgres", client, (relay) =>
     executor.transaction(async (tx) => {
       for (let count = 0; count < 50; count++) await relay.outbox.publish(tx, URN, {});
-      await relay.untilAsleep();
+      await relay.untilAsleep(10);
       assert.deepEqual(relay.sleepsMs, [10]);
     })).finally(close);
 }, { ignore: postgresServer.ignore });
@@ -203,7 +233,8 @@ for (const { what, dialect, open } of SHARING_CASES) {
       await withIdleRelay(dialect, storeClient, async (relay) => {
         await run("BEGIN");
         await relay.outbox.publish(transaction, URN, {});
-        await relay.untilAsleep();
+        await nextEventLoopTurn();
+        await relay.untilAsleep(POLL_INTERVAL_MS);
         await run("ROLLBACK");
         assert.deepEqual(relay.sleepsMs, []);
         assert.equal(await relay.countPublished(), 0);

@@ -65,6 +65,8 @@ interface UnconfirmedRow {
   /** True if the message may have reached the broker anyway. */
   readonly uncertain: boolean;
   readonly kind: FailureKind;
+  /** Limits the backoff before the next attempt. */
+  readonly maxBackoffMs?: number;
 }
 
 /** Publishes rows of one queue, and returns those that were not confirmed. */
@@ -327,7 +329,7 @@ export class BatchPublisher {
 
   /** Adds an unconfirmed row to `outcome`, to be released, retried later or parked. */
   #recordFailure(failure: UnconfirmedRow, outcome: Outcome): void {
-    const { record, error, uncertain, kind } = failure;
+    const { record, error, uncertain, kind, maxBackoffMs = Infinity } = failure;
     const counted = kind !== "outage";
     if (!counted && !uncertain) {
       outcome.outage = error;
@@ -338,7 +340,9 @@ export class BatchPublisher {
     if (!counted) outcome.outage ??= error;
     if (this.#shouldPark(failure)) return this.#park(record, error, outcome);
     const attempts = record.attempts + Number(counted);
-    const retryInMs = counted ? this.#backoffMsAfter(attempts) : UNCERTAIN_RETRY_MS;
+    const retryInMs = counted
+      ? Math.min(this.#backoffMsAfter(attempts), maxBackoffMs)
+      : UNCERTAIN_RETRY_MS;
     outcome.failed.push({ id: record.id, error: describeFailure(error), counted, retryInMs });
     this.#client.emit({
       level: "warn",

@@ -46,7 +46,7 @@ export class CommittedJobs {
   async read(id: string): Promise<JobView> {
     const job = await this.#records.read(id);
     if (isUnfinished(job)) return job;
-    const rows = await this.lookUp(id);
+    const rows = await this.#lookUp(id);
     return this.#toView(rows, await this.#records.read(id));
   }
 
@@ -68,7 +68,7 @@ export class CommittedJobs {
       const isLookupFresh = lastLookup !== undefined && lastLookup.version === job.version &&
         clock.elapsed() - lastLookup.atMs < LOOKUP_INTERVAL_MS;
       if (!isLookupFresh) {
-        const lookup = this.lookUp(id);
+        const lookup = this.#lookUp(id);
         const rows = await (lastLookup ? lookup.catch(() => undefined) : lookup);
         job = rows && await tryRead();
         if (job === undefined) return undefined;
@@ -80,11 +80,10 @@ export class CommittedJobs {
   }
 
   /**
-   * Spends rows, so that none of them starts a job. If one would have, its job becomes cancelled,
+   * Spends one or more rows, so that none of them starts a job. If one would have, its job becomes cancelled,
    * and this returns true. The caller must still cancel a job that a relay has started meanwhile.
    */
   async spend(id: string, rows: readonly JobRow[]): Promise<boolean> {
-    if (rows.length === 0) return false;
     const records = this.#records;
     let cancelledRow: JobRow | undefined;
     let replaced: JobRecord | undefined;
@@ -106,8 +105,21 @@ export class CommittedJobs {
     return cancelledRow !== undefined;
   }
 
+  /**
+   * Returns the rows that a cancel must spend. An unfinished job can be cancelled while the database
+   * is down, because the time of the cancel spends its older rows too.
+   */
+  async findRowsToSpend(id: string): Promise<JobRow[]> {
+    try {
+      return await this.#lookUp(id);
+    } catch (error) {
+      if (isUnfinished(await this.#records.read(id))) return [];
+      throw error;
+    }
+  }
+
   /** Returns the unpublished rows of an id, oldest first. */
-  async lookUp(id: string): Promise<JobRow[]> {
+  async #lookUp(id: string): Promise<JobRow[]> {
     const stored = await withTimeout(
       LOOKUP_TIMEOUT_MS,
       this.#records.clock,

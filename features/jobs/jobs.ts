@@ -525,7 +525,8 @@ export class Jobs {
   async cancel(id: string): Promise<boolean> {
     const { records, groups, committedJobs } = await this.#loadServices();
     validateId(id);
-    const wasCommitted = await committedJobs?.spend(id, await committedJobs.lookUp(id)) ?? false;
+    const rows = await committedJobs?.findRowsToSpend(id) ?? [];
+    const wasCommitted = rows.length > 0 && await committedJobs!.spend(id, rows);
     return await cancelJob(records, groups, id) || wasCommitted;
   }
 
@@ -558,7 +559,7 @@ export class Jobs {
   async erase(id: string): Promise<boolean> {
     const { records, groups, committedJobs } = await this.#loadServices();
     validateId(id);
-    const rows = await committedJobs?.lookUp(id) ?? [];
+    const rows = await committedJobs?.findRowsToSpend(id) ?? [];
     if (rows.length > 0) {
       // Cancelling a committed job replaces the record of an earlier job, which names its parts.
       await eraseJob(records, groups, id);

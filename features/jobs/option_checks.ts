@@ -49,7 +49,11 @@ export function checkJobOptions(rawOptions: JobPublishOptions): JobPublishOption
     transaction: acceptAnyValue,
   };
   const { after, ...options } = checkOptions(rawOptions, checks);
-  if (options.transaction !== undefined) {
+  if (Object.hasOwn(rawOptions, "transaction")) {
+    // An unset variable must not turn into a publish that survives the rollback.
+    if (options.transaction === undefined) {
+      throw transactionError("the option 'transaction' is undefined. Pass one, or omit the option");
+    }
     if (options.key !== undefined) throw keyInTransactionError();
     if (after !== undefined) {
       const cure = "Let the worker create the parts, with the option 'after' of jobs.handle()";

@@ -8,6 +8,7 @@
  * @module
  */
 
+import { BabelQueueError } from "../../core/errors.ts";
 import { asError, codeOf } from "../../core/thrown.ts";
 import { sleep } from "../../internal/util/timeouts.ts";
 import type { JobRowFailure, JobRowStarter } from "../../runtime/api/internals.ts";
@@ -17,6 +18,8 @@ import type { Records } from "./record_store.ts";
 
 /** How long batches wait for a read that checks whether the companion is back. */
 const PROBE_WAIT_MS = 500;
+/** The longest that a row waits before it asks again whether its id is free after a cancel. */
+const CANCELLED_RETRY_MS = 2_000;
 
 export class RowStarts {
   readonly #records: Records;
@@ -57,6 +60,13 @@ export class RowStarts {
 function toFailure(error: Error, isBrokerDown: boolean): JobRowFailure {
   // The id belongs to a job of another URN, or the row is damaged.
   if (codeOf(error) === "invalid_option") return { error, kind: "final" };
+  if (codeOf(error) === "job_cancelled") {
+    // The original error advises another id, which would run the job twice here.
+    const message = "Cannot start a job from the outbox yet: an earlier job with its id was " +
+      "cancelled. It starts by itself once a worker has discarded that job's message";
+    const waitError = new BabelQueueError("job_cancelled", message);
+    return { error: waitError, kind: "later", maxBackoffMs: CANCELLED_RETRY_MS };
+  }
   // The companion is often on the broker's own server.
   return { error, kind: isBrokerDown || codeOf(error) === "closed" ? "outage" : "later" };
 }

@@ -192,9 +192,9 @@ export interface JobPublishOptions extends Omit<PublishOptions, "cancelable"> {
   /**
    * Your open database transaction, as for `outbox.publish`. The job is written to the outbox, and
    * exists only if you commit. An `OutboxRelay` then starts it. Needs the option `outbox` of
-   * {@linkcode Jobs}, and excludes `key` and `after`.
+   * {@linkcode Jobs}, and excludes `key` and `after`. The value `undefined` is refused.
    *
-   * @default {undefined}
+   * @default {no transaction}
    */
   readonly transaction?: unknown;
 }

@@ -222,4 +222,6 @@ export interface JobRowFailure {
   readonly error: Error;
   /** `final` parks the row, `later` retries it with backoff, and an `outage` uses no attempt. */
   readonly kind: "final" | "later" | "outage";
+  /** Limits the row's backoff. */
+  readonly maxBackoffMs?: number;
 }

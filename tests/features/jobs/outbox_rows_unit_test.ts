@@ -271,3 +271,38 @@ testOutbox(
     assert.deepEqual(await bodiesOf(fixture.bq, "default"), []);
   },
 );
+
+testOutbox("a transaction that is undefined is refused", async ({ jobs, records }) => {
+  await assert.rejects(jobs.publish(JOB, {}, { transaction: undefined }), {
+    code: "invalid_option",
+    message: /'transaction' is undefined/,
+  });
+  assert.equal(await records(), 0);
+});
+
+testOutbox("an unfinished job can be cancelled while the database is down", async (fixture) => {
+  await fixture.jobs.publish(JOB, {}, { messageId: ID });
+  fixture.lookups.fault = rejectAsStoreDown;
+  assert.equal(await fixture.jobs.cancel(ID), true);
+});
+
+testOutbox(
+  "a row that waits for a cancelled job's message is tried every two seconds",
+  async (fixture) => {
+    const { jobs, relay, clock, seen } = fixture;
+    jobs.handle(JOB, ({ n }) => n);
+    await jobs.cancel(await jobs.publish(JOB, { n: 1 }, { messageId: ID }));
+    await fixture.commit({}, { n: 2 });
+    for (let tries = 0; tries < 10; tries++) {
+      await relay.drain();
+      await clock.advance(2_000);
+    }
+    assert.equal(seen.of("outboxFailed").length, 10);
+    assert.match(seen.of("outboxFailed")[0]!.error.message, /starts by itself/);
+
+    await work(fixture);
+    await relay.drain();
+    await work(fixture);
+    assert.equal(await jobs.result(ID), 2);
+  },
+);

@@ -22,18 +22,10 @@ import { redact } from "./redact.ts";
 const RECEIVED_VALUE =
   /( received |\(was )(?!(?:string|number|boolean|bigint|null|undefined|array|object)$).*/is;
 
-/** A shorter string, such as a country code, can equal a personal value by coincidence. */
-const MIN_IDENTIFYING_LENGTH = 8;
-
-/**
- * Creates the function that removes one delivery's personal values from an error.
- *
- * @param readSentData Returns the payload as the broker had it.
- */
+/** Creates the function that removes one delivery's personal values from an error. */
 export function createErrorCleaner(
   marks: Marks,
-  { values, clear, getPlaintexts: recall }: DecryptionResult,
-  readSentData: () => unknown,
+  { values, getPlaintexts: recall }: DecryptionResult,
 ): ErrorRedactor {
   let lastCleaned: { readonly error: unknown } | undefined;
   const clean = (thrown: unknown, extraValues: readonly unknown[] = []): unknown => {
@@ -48,33 +40,7 @@ export function createErrorCleaner(
     };
     return lastCleaned.error;
   };
-  const isRepeatedIn = (value: unknown): boolean => {
-    const personalTexts = longTextsIn(recall());
-    // A name that is also a constant of the schema, such as `shipping`, matches by coincidence.
-    const repeatedTexts = [...longTextsIn(value, (name) => !marks.graph.hasConstant(name))]
-      .filter((text) => personalTexts.has(text));
-    if (repeatedTexts.length === 0) return false;
-    // A marked field that arrived unencrypted is still personal, so such a payload exempts nothing.
-    const publicTexts = longTextsIn(clear.length === 0 ? readSentData() : undefined);
-    return repeatedTexts.some((text) => !publicTexts.has(text));
-  };
-  return Object.assign(clean, { values: recall, isRepeatedIn });
-}
-
-/** Collects the strings in a value that are long enough to identify someone. */
-function longTextsIn(root: unknown, includesName?: (name: string) => boolean): Set<string> {
-  const texts = new Set<string>();
-  // The loop also visits the values that it adds.
-  const values = new Set([root]);
-  for (const value of values) {
-    if (typeof value === "string" && value.length >= MIN_IDENTIFYING_LENGTH) texts.add(value);
-    if (typeof value !== "object" || value === null) continue;
-    for (const [name, inner] of Object.entries(value)) {
-      values.add(inner);
-      if (!Array.isArray(value) && includesName?.(name)) values.add(name);
-    }
-  }
-  return texts;
+  return Object.assign(clean, { values: recall });
 }
 
 /**

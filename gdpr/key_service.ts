@@ -9,6 +9,7 @@
  * @module
  */
 
+import { BabelQueueError } from "../core/errors.ts";
 import { codeOf, messageOf, orUndefined, typeNameOf } from "../core/thrown.ts";
 import { isInstruction, tagAsOutage, toDependencyError } from "../runtime/delivery/outage.ts";
 import type { Cipher } from "./cipher.ts";
@@ -24,6 +25,9 @@ const OUTAGE_PATTERN =
 /** Maximum number of errors examined along a `cause` chain. */
 const MAX_CAUSES = 8;
 
+/** A cipher that decrypts, but has never encrypted, lacks a permission after failing this long. */
+const MISSING_PERMISSION_AFTER_MS = 10_000;
+
 /** Wraps a cipher, and tags the errors that are caused by an outage. */
 export class OutageAwareCipher {
   readonly #cipher: Cipher;
@@ -32,6 +36,9 @@ export class OutageAwareCipher {
    * has permission to decrypt but not to encrypt.
    */
   #lastGoodCiphertext: string | undefined;
+  #hasEverEncrypted = false;
+  /** When `encryptOutput` first failed in a way that could be a missing permission. */
+  #firstRefusalAtMs: number | undefined;
 
   constructor(cipher: Cipher) {
     this.#cipher = cipher;
@@ -51,10 +58,41 @@ export class OutageAwareCipher {
     };
   }
 
+  /**
+   * Encrypts a job's result or progress. The health check takes a worker that may only decrypt for
+   * an outage, and its jobs would never end. So this eventually fails for good in that case.
+   *
+   * @param nowMs The time by `Clock.elapsed`.
+   * @throws {DependencyError} in an outage.
+   */
+  async encryptOutput(plaintext: Uint8Array<ArrayBuffer>, nowMs: number): Promise<string> {
+    try {
+      return await this.#encrypt(plaintext);
+    } catch (thrown) {
+      const error = toDependencyError(thrown);
+      if (codeOf(error) !== "dependency" || !await this.#lacksPermission(error, nowMs)) throw error;
+      const reason = `the cipher decrypts, but has never encrypted (${messageOf(thrown)})`;
+      throw new BabelQueueError("unsupported", `${reason}; give this worker permission to encrypt`);
+    }
+  }
+
+  async #lacksPermission(error: unknown, nowMs: number): Promise<boolean> {
+    const lastGood = this.#lastGoodCiphertext;
+    if (this.#hasEverEncrypted || lastGood === undefined || indicatesOutage(error)) return false;
+    if (!await succeeds(() => this.#cipher.decrypt(lastGood))) {
+      this.#firstRefusalAtMs = undefined;
+      return false;
+    }
+    this.#firstRefusalAtMs ??= nowMs;
+    return nowMs - this.#firstRefusalAtMs >= MISSING_PERMISSION_AFTER_MS;
+  }
+
   /** If the cipher fails, redacts the plaintext from its error, and tags the error if an outage. */
   async #encrypt(plaintext: Uint8Array<ArrayBuffer>): Promise<string> {
     try {
-      return await this.#cipher.encrypt(plaintext);
+      const ciphertext = await this.#cipher.encrypt(plaintext);
+      this.#hasEverEncrypted = true;
+      return ciphertext;
     } catch (thrown) {
       const error = redact(thrown, [
         orUndefined(() => JSON.parse(new TextDecoder().decode(plaintext))),

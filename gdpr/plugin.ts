@@ -262,10 +262,11 @@ export function gdpr(
       // The keys for concurrency, rate limits and idempotency were computed from the encrypted
       // payload. This throws if the plaintext gives other keys.
       if (hasDecrypted) workerCtx?.checkKeys(data, () => decryptedFieldsOf(marks, decryption));
-      // Keep the decrypted values out of later errors. A wrapper's context may have
-      // `cleanErrors` too, so this does not use `workerCtx`.
+      // Keep the decrypted values out of later errors, and have a job's result encrypted. A
+      // wrapper's context may have `cleanErrors` too, so this does not use `workerCtx`.
+      const encryption = encrypt || hasDecrypted ? plugin : undefined;
       (ctx as Partial<Pick<MessageContext, "cleanErrors">>).cleanErrors?.(
-        createErrorCleaner(marks, decryption, () => ctx.envelope.data),
+        Object.assign(createErrorCleaner(marks, decryption), { encryption }),
       );
     }
     const pendingCheck = checkDecrypted(data);
@@ -347,6 +348,10 @@ export function gdpr(
       return marks?.root && keys;
     },
     encrypt: encryptPayload,
+    encryptText: (text, nowMs) =>
+      outageAwareCipher.encryptOutput(new TextEncoder().encode(text), nowMs),
+    decryptText: async (ciphertext) =>
+      new TextDecoder().decode(await outageAwareCipher.forMessage().decrypt(ciphertext)),
     decrypt: async (urn, data) => {
       const marks = await loadMarksToDecrypt(urn);
       if (marks?.root === undefined) return undefined;
@@ -361,7 +366,7 @@ export function gdpr(
       for (const [field, json] of decryption.decryptedJson) {
         writeField(field, parseWithLiterals(json));
       }
-      return { exact, redact: createErrorCleaner(marks, decryption, () => data) };
+      return { exact, redact: createErrorCleaner(marks, decryption) };
     },
   };
 

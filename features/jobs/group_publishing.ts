@@ -120,7 +120,11 @@ export class GroupPublisher {
       // Parts that a repeat adds are younger than their parent's deadline, so they need its time.
       const renewedAtMs = parentWrite ? undefined : lastRenewalOf(existingJob.record!);
       const partWrites = parts.map((part) => {
-        const { record, timers } = this.#parts.buildWrite(part, id, expiresAtMs);
+        const { record, timers } = this.#parts.buildWrite(part, {
+          id,
+          expiresAtMs,
+          partCount: parts.length,
+        });
         return { record: { ...record, renewedAtMs }, timers };
       });
       options.signal?.throwIfAborted();

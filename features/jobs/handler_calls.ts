@@ -1,6 +1,7 @@
 /**
  * Calls a job's handler, inside the plugins. Before that, it lets the job create its _parts_ (the
  * jobs that it waits for), or checks that they are done. Afterwards it captures the result.
+ * It also decrypts what the handler reads, and starts the encryption of what it reports.
  *
  * `ctx["~run"]` is the worker's own state for an attempt. An error that is stored as its `rerun`
  * ends the attempt, even if a middleware catches it.
@@ -9,12 +10,16 @@
  */
 
 import { DeferError } from "../../core/errors.ts";
+import { messageOf } from "../../core/thrown.ts";
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
-import type { Groups } from "./groups.ts";
+import type { ClientInternals } from "../../runtime/api/internals.ts";
+import type { Encryption } from "../../runtime/api/marks.ts";
+import { type Groups, type Part, statusesOf } from "./groups.ts";
 import type { JobRun } from "./job_run.ts";
+import { Opener } from "./opening.ts";
 import { assertPartsAreDone, partsGoneError, partsUnreadableError } from "./part_check.ts";
-import { statusesForParent } from "./part_results.ts";
+import { guardResults } from "./part_results.ts";
 import {
   type HandlerOutput,
   hasOutput,
@@ -25,6 +30,8 @@ import {
 } from "./record_format.ts";
 import type { Records } from "./record_store.ts";
 import { restartIf } from "./restarting.ts";
+import { Sealed } from "./sealed.ts";
+import { Sealer } from "./sealing.ts";
 import { roleOf } from "./split_messages.ts";
 import type { Splitter } from "./splitting.ts";
 import { awaitStore, throwStoreOutage } from "./store_waits.ts";
@@ -39,13 +46,15 @@ export interface JobRoute extends Pick<JobHandleOptions<unknown>, "after" | "all
 }
 
 export class HandlerCalls {
+  readonly #client: ClientInternals;
   readonly #records: Records;
   readonly #groups: Groups;
   readonly #splitter: Splitter;
   /** The URNs that have already caused a warning about a result that cannot be stored. */
   readonly #warnedUrns: Map<string, true> = new BoundedMap(1_000);
 
-  constructor(records: Records, groups: Groups, splitter: Splitter) {
+  constructor(client: ClientInternals, records: Records, groups: Groups, splitter: Splitter) {
+    this.#client = client;
     this.#records = records;
     this.#groups = groups;
     this.#splitter = splitter;
@@ -65,15 +74,21 @@ export class HandlerCalls {
       await awaitStore(ctx, this.#restart(ctx, run, after !== undefined));
       assertMayContinue(ctx, run);
     }
-    let checkedParts: JobStatus[] | undefined;
+    let checkedParts: readonly Part[] | undefined;
     if (run?.isParent && !allowFailedParts) checkedParts = await this.#checkParts(ctx, run);
-    const jobContext = this.#toJobContext(ctx, run, checkedParts);
+    const encryption = ctx["~encryption"];
+    if (run && encryption) this.#startSealing(ctx, run, encryption);
+    const storedProgress = run?.lastProgress;
+    const lastProgress = storedProgress instanceof Sealed
+      ? await ctx.untimed(this.#openerFor(ctx, run!).open(storedProgress))
+      : structuredClone(storedProgress);
+    const jobContext = this.#toJobContext(ctx, run, checkedParts, lastProgress);
     if (run) run.hasStarted = true;
     if (after && !run?.isParent) {
       await this.#splitter.split(ctx, run, () => after(data, jobContext));
       assertMayContinue(ctx, run!);
     }
-    const output = this.#toOutput(await handler(data, jobContext), ctx);
+    const output = this.#toOutput(await handler(data, jobContext), ctx, run);
     if (run) run.handlerOutput = output;
     if (run?.hasLateProgress && !run.isCancelled) warnOfLateProgress(ctx);
     if (ctx["~run"].reason) throw ctx["~run"].reason;
@@ -93,15 +108,15 @@ export class HandlerCalls {
     );
   }
 
-  /** Returns the statuses of a parent's parts if all are done, which saves the handler a read. */
-  async #checkParts(ctx: MessageContext, run: JobRun): Promise<JobStatus[] | undefined> {
+  /** Returns a parent's parts if all are done, which saves the handler a read. */
+  async #checkParts(ctx: MessageContext, run: JobRun): Promise<Part[] | undefined> {
     const { parentRecord } = run;
     if (parentRecord === undefined) throw partsGoneError(ctx.messageId);
     const parts = await awaitStore(ctx, this.#groups.readParts(parentRecord.group));
     if (ctx["~run"].reason) throw ctx["~run"].reason;
     assertPartsAreDone(ctx, parentRecord.group!, parts, this.#records.now());
     const areAllDone = parts.every(({ record }) => record?.state === "done");
-    return areAllDone ? statusesForParent(parts, parentRecord) : undefined;
+    return areAllDone ? parts : undefined;
   }
 
   /**
@@ -109,21 +124,40 @@ export class HandlerCalls {
    * that cannot be stored, such as a `Response`. Its work has still succeeded, so the job is done,
    * and its record gets the reason instead.
    */
-  #toOutput(value: unknown, ctx: MessageContext): HandlerOutput {
+  #toOutput(value: unknown, ctx: MessageContext, run: JobRun | undefined): HandlerOutput {
     // A handler that was skipped because of its mark returns nothing. Keep the stored result then.
     if (value === undefined) return {};
     try {
-      return { result: toStorable(value, "result", ctx), resultError: undefined };
+      const result = toStorable(value, "result", run?.storedJob.record?.maxResultBytes);
+      return { result, resultError: undefined };
     } catch (error) {
-      const resultError = describeRefusal(error, ctx);
-      if (!this.#warnedUrns.has(ctx.urn)) {
-        this.#warnedUrns.set(ctx.urn, true);
-        const message = `${resultError}; '${ctx.urn}' jobs that return such a value are done, ` +
-          "but jobs.result() rejects";
-        ctx.emit({ level: "warn", type: "warning", code: "resultIgnored", message });
-      }
-      return { result: undefined, resultError };
+      return this.#refuseResult(error, ctx);
     }
+  }
+
+  #refuseResult(error: unknown, ctx: MessageContext): HandlerOutput {
+    const resultError = describeRefusal(error, ctx);
+    if (!this.#warnedUrns.has(ctx.urn)) {
+      this.#warnedUrns.set(ctx.urn, true);
+      const message = `${resultError}; such '${ctx.urn}' jobs are done, but jobs.result() rejects`;
+      ctx.emit({ level: "warn", type: "warning", code: "resultIgnored", message });
+    }
+    return { result: undefined, resultError };
+  }
+
+  /** Has the run's result and progress encrypted from now on. */
+  #startSealing(ctx: MessageContext, run: JobRun, encryption: Encryption): void {
+    const refusal = (field: string, error: unknown): Error =>
+      new Error(`Cannot encrypt the ${field} of a job: ${messageOf(error)}`);
+    run.sealer ??= new Sealer(this.#client, ctx, encryption, {
+      ofResult: (error) => this.#refuseResult(refusal("result", error), ctx),
+      ofProgress: (error) => warnOfIgnoredProgress(refusal("progress", error), ctx, run),
+    });
+  }
+
+  /** Whatever a handler makes of a decrypted value is personal data too. */
+  #openerFor(ctx: MessageContext, run: JobRun): Opener {
+    return new Opener(this.#client, (encryption) => this.#startSealing(ctx, run, encryption));
   }
 
   /**
@@ -134,22 +168,18 @@ export class HandlerCalls {
   #toJobContext(
     ctx: MessageContext,
     run: JobRun | undefined,
-    checkedParts: JobStatus[] | undefined,
+    checkedParts: readonly Part[] | undefined,
+    lastProgress: unknown,
   ): JobContext {
-    let hasWarned = false;
     let pendingYield: Promise<void> | undefined;
     return Object.assign(ctx, {
-      lastProgress: structuredClone(run?.lastProgress),
+      lastProgress,
       // Never throws: that would fail a healthy job, or crash the process if called in a callback.
       progress(value: unknown): Promise<void> {
         try {
-          run?.progress(toStorable(value, "progress", ctx));
+          run?.progress(toStorable(value, "progress"));
         } catch (error) {
-          const message = `${describeRefusal(error, ctx)} (job '${ctx.messageId}')`;
-          if (!hasWarned) {
-            ctx.emit({ level: "warn", type: "warning", code: "progressIgnored", message });
-          }
-          hasWarned = true;
+          warnOfIgnoredProgress(error, ctx, run!);
         }
         // Yields to the event loop if handlers have blocked it. Concurrent calls share the yield.
         pendingYield ??= ctx.turn()?.then(() => {
@@ -160,18 +190,24 @@ export class HandlerCalls {
       parts: async (): Promise<never[]> => {
         const known = checkedParts;
         checkedParts = undefined;
-        return (known ?? await this.#readParts(ctx, run)) as never[];
+        return await this.#readParts(ctx, run, known) as never[];
       },
     });
   }
 
-  async #readParts(ctx: MessageContext, run: JobRun | undefined): Promise<JobStatus[]> {
+  async #readParts(
+    ctx: MessageContext,
+    run: JobRun | undefined,
+    knownParts: readonly Part[] | undefined,
+  ): Promise<JobStatus[]> {
     if (!run?.isParent) return [];
     // An empty list would look like a job whose parts have all succeeded.
     const { parentRecord } = run;
     if (parentRecord === undefined) throw partsUnreadableError(ctx.messageId);
-    const parts = await this.#groups.readParts(parentRecord.group).catch(throwStoreOutage);
-    return statusesForParent(parts, parentRecord);
+    const parts = knownParts ??
+      await this.#groups.readParts(parentRecord.group).catch(throwStoreOutage);
+    const statuses = await this.#openerFor(ctx, run).openStatuses(statusesOf(parts, parentRecord));
+    return guardResults(statuses, parts);
   }
 }
 
@@ -217,6 +253,14 @@ export async function tryStoreResult(ctx: MessageContext, run: JobRun): Promise<
 /** Says why a value was not stored. The error may quote a key or a getter's error, so redact it. */
 function describeRefusal(error: unknown, ctx: MessageContext): string {
   return toStoredMessage(ctx.redactError(error));
+}
+
+/** Warns once for each run that its progress is not stored. */
+function warnOfIgnoredProgress(error: unknown, ctx: MessageContext, run: JobRun): void {
+  if (run.hasWarnedOfProgress) return;
+  run.hasWarnedOfProgress = true;
+  const message = `${describeRefusal(error, ctx)} (job '${ctx.messageId}')`;
+  ctx.emit({ level: "warn", type: "warning", code: "progressIgnored", message });
 }
 
 /** Warns of progress after an abort. It is stored anyway: it may be a checkpoint in `finally`. */

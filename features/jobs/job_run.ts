@@ -29,6 +29,7 @@ import {
 } from "./record_format.ts";
 import { stringifyStored } from "./record_json.ts";
 import type { Edit, Records, VersionedRecord } from "./record_store.ts";
+import type { Sealer } from "./sealing.ts";
 import {
   hasOtherUrn,
   isForeignTo,
@@ -56,6 +57,16 @@ export interface RunChange extends Pick<JobRecord, "state" | "wasSkipped">, Hand
   readonly delayMs?: number;
 }
 
+/** A value that the handler has reported as its progress. */
+interface Progress {
+  readonly value: unknown;
+  /** The value's JSON, which is compared to detect a change. */
+  readonly text: string;
+  /** In a run with a `sealer`: what to store for the value. Unset until it has been encrypted. */
+  sealed?: { readonly value: unknown } | undefined;
+  isStored: boolean;
+}
+
 export class JobRun implements MessageOfJob {
   /** The record and its version, as this run last read or wrote them. */
   storedJob: VersionedRecord;
@@ -64,14 +75,18 @@ export class JobRun implements MessageOfJob {
   hasStarted = false;
   /** True once the handler has reported new progress after its signal aborted. */
   hasLateProgress = false;
+  hasWarnedOfProgress = false;
   /** Set when the handler has returned. It is `{}` if the handler returned nothing. */
   handlerOutput: HandlerOutput | undefined;
+  /** Set once the handler has personal data. Its result and progress are then stored encrypted. */
+  sealer: Sealer | undefined;
   readonly #records: Records;
   readonly #ctx: MessageContext;
   readonly #retention: Retention;
   readonly #wasFailedAtStart: boolean;
-  /** The handler's latest progress. `text` is its JSON, which is compared to detect a change. */
-  #progress: { readonly value: unknown; readonly text: string; isStored: boolean } | undefined;
+  #progress: Progress | undefined;
+  /** The latest progress that may be stored. With a `sealer`, it can be older than `#progress`. */
+  #storableProgress: { readonly value: unknown } | undefined;
   /** Resolves when all queued writes have finished, and never rejects. Undefined while idle. */
   #writeQueueTail: Promise<unknown> | undefined;
   #hasStoppedPolling = false;
@@ -188,12 +203,14 @@ export class JobRun implements MessageOfJob {
   progress(value: unknown): void {
     const json = stringifyStored(value);
     // A stuck loop may keep reporting the same value, so only a new value counts as activity.
-    if (json !== this.#progress?.text) {
+    const isNew = json !== this.#progress?.text;
+    if (isNew) {
       const workerRun = this.#ctx["~run"];
       workerRun.progressed();
       this.hasLateProgress = workerRun.reason !== undefined;
     }
-    this.#progress = { value, text: json, isStored: false };
+    const sealed = isNew ? undefined : this.#progress!.sealed;
+    this.#progress = { value, text: json, sealed, isStored: false };
   }
 
   /**
@@ -273,19 +290,25 @@ export class JobRun implements MessageOfJob {
 
   /** Queues a change of the record. It is skipped if `#nextRecord` finds it no longer applies. */
   write(change: RunChange): Promise<void> {
-    const edit: Edit = (record) => {
-      const next = this.#nextRecord(record, change);
-      return next && { record: next };
+    const store = (storable: RunChange): Promise<VersionedRecord> => {
+      const edit: Edit = (record) => {
+        const next = this.#nextRecord(record, storable);
+        return next && { record: next };
+      };
+      return this.#records.change(this.#ctx.messageId, edit, this.storedJob);
     };
-    return this.writeInTurn(() => this.#records.change(this.#ctx.messageId, edit, this.storedJob));
+    return this.writeInTurn(() => this.sealer?.sealOutput(change).then(store) ?? store(change));
   }
 
   /** Runs a write after this run's earlier ones, and keeps the record that it returns. */
   writeInTurn(write: () => Promise<VersionedRecord>): Promise<void> {
     const writing = (this.#writeQueueTail ?? Promise.resolve()).then(async () => {
       const progress = this.#progress;
+      if (this.sealer && progress) await sealProgress(this.sealer, progress);
+      const storable = this.sealer ? progress?.sealed : progress;
+      if (storable?.value !== undefined || !this.sealer) this.#storableProgress = storable;
       const storedJob = await write();
-      if (progress) progress.isStored = true;
+      if (storable) progress!.isStored = true;
       this.hasWritten = true;
       this.#rememberAndAbortIfCancelled(storedJob);
     });
@@ -354,7 +377,8 @@ export class JobRun implements MessageOfJob {
     const progressOfThisAttempt = attempt === keptFields.attempt && resumePoint === storedProgress
       ? storedProgress
       : undefined;
-    const progress = this.#progress ? this.#progress.value : progressOfThisAttempt;
+    const ownProgress = this.#storableProgress;
+    const progress = ownProgress ? ownProgress.value : progressOfThisAttempt;
     const isLastProgressObsolete = progress !== undefined || change.state === "done";
     const updatedAtMs = this.#records.now();
     const changedRecord = {
@@ -366,7 +390,7 @@ export class JobRun implements MessageOfJob {
       urn,
       progress,
       lastProgress: isLastProgressObsolete ? undefined : resumePoint,
-      progressCreatedAt: this.#progress ? this.createdAtMs : keptFields.progressCreatedAt,
+      progressCreatedAt: ownProgress ? this.createdAtMs : keptFields.progressCreatedAt,
       updatedAtMs,
     };
     // Listings read records in the order of their expiry, so only a long delay is added to it.
@@ -382,4 +406,12 @@ function addsResult(record: JobRecord, change: RunChange): boolean {
   if (record.result !== undefined) return false;
   const hasHandlerRun = change.state === "done" && !change.wasSkipped;
   return hasOutput(change) || (record.wasSkipped === true && hasHandlerRun);
+}
+
+/** Leaves the progress unsealed in a key service's outage, so that the state is still written. */
+async function sealProgress(sealer: Sealer, progress: Progress): Promise<void> {
+  progress.sealed ??= await sealer.sealProgress(progress.value).then(
+    (value) => ({ value }),
+    () => undefined,
+  );
 }

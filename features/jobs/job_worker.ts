@@ -25,6 +25,7 @@
 
 import { codeOf } from "../../core/thrown.ts";
 import type { MessageContext, WaitingJobs } from "../../runtime/api/context.ts";
+import type { ClientInternals } from "../../runtime/api/internals.ts";
 import { isFinalFailure, requestedDelayMs } from "../../runtime/delivery/decide.ts";
 import { toDependencyError } from "../../runtime/delivery/outage.ts";
 import {
@@ -79,11 +80,17 @@ export class JobWorker {
   readonly #partExpiry: PartExpiry;
   readonly #renewals: Renewals;
 
-  constructor(records: Records, groups: Groups, parts: PartBuilder, retention: Retention) {
+  constructor(
+    client: ClientInternals,
+    records: Records,
+    groups: Groups,
+    parts: PartBuilder,
+    retention: Retention,
+  ) {
     this.#partExpiry = new PartExpiry(records, groups, retention);
     this.#renewals = new Renewals(records, groups, this.#partExpiry);
     const splitter = new Splitter(records, parts, this.#renewals);
-    this.#handlerCalls = new HandlerCalls(records, groups, splitter);
+    this.#handlerCalls = new HandlerCalls(client, records, groups, splitter);
     this.#records = records;
     this.#groups = groups;
     this.#retention = retention;
@@ -309,7 +316,8 @@ export class JobWorker {
     }
     if (run.isCancelled) {
       // The cancel may have come too late, so record how far the job got.
-      const outcome = run.hasStarted ? { attempt: ctx.attempt, ...run.handlerOutput } : undefined;
+      const output = await run.sealer?.sealOutput({ ...run.handlerOutput }) ?? run.handlerOutput;
+      const outcome = run.hasStarted ? { attempt: ctx.attempt, ...output } : undefined;
       await markDropped(this.#records, id, run.storedJob, {
         createdAtMs: run.createdAtMs,
         run: outcome,

@@ -7,7 +7,7 @@
  */
 
 import type { JsonObject } from "../../core/envelope.ts";
-import { BabelQueueError } from "../../core/errors.ts";
+import { BabelQueueError, DecryptError } from "../../core/errors.ts";
 import {
   abortSignal,
   callable,
@@ -34,6 +34,7 @@ import type { JobRoute } from "./handler_calls.ts";
 import { JobWorker, type RetryRules } from "./job_worker.ts";
 import { MessageEnds } from "./message_ends.ts";
 import { PartBuilder } from "./new_parts.ts";
+import { hasLockedResult, Opener } from "./opening.ts";
 import { checkJobOptions, checkOutbox } from "./option_checks.ts";
 import { writeRow } from "./outbox_rows.ts";
 import { PlainHandlerCheck } from "./plain_handlers.ts";
@@ -107,6 +108,7 @@ export class Jobs {
   readonly #client: ClientInternals;
   readonly #retention: Retention;
   readonly #outbox: Outbox | undefined;
+  readonly #opener: Opener;
   #services: Services | undefined;
 
   /**
@@ -130,6 +132,7 @@ export class Jobs {
       outbox: (_, value) => checkOutbox(value as Outbox, this.#client),
     });
     this.#outbox = outbox;
+    this.#opener = new Opener(this.#client);
     this.#retention = retention;
     if (this.#client.companion === undefined) {
       const reason = "job records are stored in the companion";
@@ -353,7 +356,8 @@ export class Jobs {
   status<Result = unknown>(id: string): Promise<JobStatus<Result> | undefined>;
   async status<Result = unknown>(id: string): Promise<JobStatus<Result> | undefined> {
     const { record, committed } = await this.#read(id);
-    return (record ? statusOf(id, record) : committed) as JobStatus<Result> | undefined;
+    const status = record ? await this.#opener.openStatus(statusOf(id, record)) : committed;
+    return status as JobStatus<Result> | undefined;
   }
 
   /**
@@ -386,7 +390,8 @@ export class Jobs {
     if (committed !== undefined) return [];
     if (record === undefined) throw unknownJobError(id);
     const { groups } = await this.#loadServices();
-    return await groups.readPartStatuses(record) as JobStatus<Result>[];
+    const statuses = await groups.readPartStatuses(record);
+    return await this.#opener.openStatuses(statuses) as JobStatus<Result>[];
   }
 
   /** Yields the status of a job, and then each change, until the job has ended. */
@@ -429,13 +434,21 @@ export class Jobs {
     id: string,
     options: JobWatchOptions = {},
   ): AsyncGenerator<JobStatus<Result>, void> {
+    const statuses = this.#watch(id, options, (status) => this.#opener.openStatus(status));
+    yield* statuses as AsyncGenerator<JobStatus<Result>, void>;
+  }
+
+  async *#watch(
+    id: string,
+    options: JobWatchOptions,
+    open: (status: JobStatus) => Promise<JobStatus>,
+  ): AsyncGenerator<JobStatus, void> {
     const settings = checkOptions(options, {
       signal: abortSignal,
       ifUnknown: oneOf("throw", "wait"),
     });
     const { records, committedJobs } = await this.#loadServices();
-    const statuses = watchJob(records, validateId(id), settings, committedJobs);
-    yield* statuses as AsyncGenerator<JobStatus<Result>, void>;
+    yield* watchJob(records, validateId(id), settings, committedJobs, open);
   }
 
   /**
@@ -457,6 +470,7 @@ export class Jobs {
    * @returns The handler's return value.
    * @throws {BabelQueueError} `job_failed`, `job_cancelled`, and the errors of `watch`.
    *   `invalid_data` if the job is done, but its result could not be stored.
+   * @throws {DecryptError} if the result is encrypted, and this client lacks the key.
    *
    * @example Wait for at most 30 seconds
    * ```ts
@@ -477,9 +491,16 @@ export class Jobs {
    */
   result<Result = unknown>(id: string, options?: JobWatchOptions): Promise<Result>;
   async result<Result = unknown>(id: string, options: JobWatchOptions = {}): Promise<Result> {
-    for await (const { state, result, error } of this.watch<Result>(id, options)) {
+    // Decrypting the progress could cost a call to a key service, and nobody would see it.
+    const openResult = (status: JobStatus): Promise<JobStatus> =>
+      this.#opener.openStatus({ ...status, progress: undefined });
+    for await (const status of this.#watch(id, options, openResult)) {
+      const { state, result, error } = status;
       if (state === "done" && error === undefined) return result as Result;
       const errorPrefix = `Cannot get the result of job '${id}'`;
+      if (state === "done" && hasLockedResult(status)) {
+        throw new DecryptError(`${errorPrefix}. ${error!.message}`);
+      }
       if (state === "done") {
         const message = `${errorPrefix}: the job is done, but has no result. ${error!.message}`;
         throw new BabelQueueError("invalid_data", message, { cause: error });
@@ -580,7 +601,7 @@ export class Jobs {
   async #loadWorker(): Promise<JobWorker> {
     const services = await this.#loadServices();
     const { records, groups, parts } = services;
-    return services.worker ??= new JobWorker(records, groups, parts, this.#retention);
+    return services.worker ??= new JobWorker(this.#client, records, groups, parts, this.#retention);
   }
 
   #getOrCreateServices(link: object): Services {

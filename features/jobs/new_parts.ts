@@ -19,6 +19,7 @@ import {
   type Message,
   type PreparedMessage,
 } from "./new_job.ts";
+import { resultLimitOfParts } from "./record_format.ts";
 import type { Records, Write } from "./record_store.ts";
 import type { JobPart } from "./types.ts";
 
@@ -103,14 +104,18 @@ export class PartBuilder {
   }
 
   /** Builds a part's record and timer. The parent reads the result, so the record lasts as long. */
-  buildWrite(part: PreparedMessage, parentId: string, parentExpiresAtMs: number): Required<Write> {
+  buildWrite(
+    part: PreparedMessage,
+    parent: { readonly id: string; readonly expiresAtMs: number; readonly partCount: number },
+  ): Required<Write> {
     const records = this.#records;
     const timer = buildTimer(records, part, computeDueTime(records, part));
     const record = buildWaitingRecord(records, part, timer.dueAtMs, {
       timerId: timer.id,
-      parentId,
+      parentId: parent.id,
+      maxResultBytes: resultLimitOfParts(parent.partCount),
     });
-    const expiresAtMs = Math.max(record.expiresAtMs, parentExpiresAtMs);
+    const expiresAtMs = Math.max(record.expiresAtMs, parent.expiresAtMs);
     return { record: { ...record, expiresAtMs }, timers: [timer] };
   }
 

@@ -13,6 +13,7 @@ import type { TimerVersion } from "../companion/store/store.ts";
 import { type Groups, type Part, partIdsIn } from "./groups.ts";
 import { DEFAULT_KEEP_MS, isFinal, type JobRecord, type Retention } from "./record_format.ts";
 import type { Edit, Records } from "./record_store.ts";
+import { Sealed } from "./sealed.ts";
 
 /** Maximum number of records whose due time is changed per store call. */
 const EXPIRY_BATCH_SIZE = 500;
@@ -97,12 +98,17 @@ export class PartExpiry {
       record && record.expiresAtMs < expiresAtMs
         ? { record: { ...record, expiresAtMs } }
         : undefined;
+    // Until it is joined, an encrypted part is stored in a form that would stop an older sweep.
+    const markJoined: Edit = (record) =>
+      record?.state === "done" ? { record: { ...record, isJoined: true, expiresAtMs } } : undefined;
     const rewrites: Promise<unknown>[] = [];
     const recordRefs: TimerVersion[] = [];
     for (const part of parts) {
       const { id, record, version } = part;
       if (record === undefined || !isFinal(record.state)) continue;
-      if (record.expiresAtMs < expiresAtMs) {
+      if (record.state === "done" && record.result instanceof Sealed && !record.isJoined) {
+        rewrites.push(records.change(id, markJoined, part, batchKey));
+      } else if (record.expiresAtMs < expiresAtMs) {
         rewrites.push(records.change(id, lengthen, part, batchKey));
       } else if (record.state !== "cancelled") {
         // A cancelled part's record is never shortened, because it must still stop its message.

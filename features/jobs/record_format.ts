@@ -8,6 +8,7 @@
  * A record takes about 400 bytes in Redis and 1 KB in PostgreSQL, plus its result and progress. Its
  * error is redacted as in a dead letter. The error's causes are stored only if the option
  * `deadLetter.stack` is true. They can contain secrets, so the public status omits them.
+ * The result and progress may be encrypted; see `sealed.ts`.
  *
  * @module
  */
@@ -15,10 +16,10 @@
 import { assertStorable } from "../../core/json.ts";
 import { truncateText } from "../../core/shorten.ts";
 import { messageOf, orUndefined, typeNameOf } from "../../core/thrown.ts";
-import type { MessageContext } from "../../runtime/api/context.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import { causeText } from "../companion/workers/error_text.ts";
 import { parseStored, stringifyStored, stringifyValue } from "./record_json.ts";
+import { fromStoredForm, toStoredForm } from "./sealed.ts";
 import type { JobsOptions, JobState, JobStatus } from "./types.ts";
 
 /** Unfinished and cancelled records are kept this long past the due time, to outlast a backlog. */
@@ -38,7 +39,10 @@ export type Retention = Pick<JobsOptions, "keepMs" | "keepFailedMs">;
 /** Maximum length of a job's id, so that it fits into a timer's id. */
 export const MAX_ID_LENGTH = 200;
 
-const MAX_BYTES_BY_FIELD = { result: 65_536, progress: 4_096 } as const;
+const MAX_BYTES_BY_FIELD = { result: 1_048_576, progress: 4_096 } as const;
+/** A parent holds all its parts' results in memory, so they share this many bytes equally. */
+const MAX_BYTES_OF_ALL_PARTS = 64 * 1_048_576;
+const MIN_BYTES_OF_ONE_PART = 65_536;
 const MAX_ERROR_MESSAGE_LENGTH = 1_000;
 
 /** Tracks the _parts_ of a job: the jobs that this one, their _parent_, waits for. */
@@ -111,6 +115,10 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly group?: Group | undefined;
   /** For a part: the id of the job that waits for it. */
   readonly parentId?: string | undefined;
+  /** For a part: the limit of its result, if its siblings leave it less than a job's usual limit. */
+  readonly maxResultBytes?: number | undefined;
+  /** For a part with an encrypted result: true once no parent needs it. See `sealed.ts`. */
+  readonly isJoined?: true;
   /** For a failed part of a done parent: true if it is kept, and may be retried, without it. */
   readonly outlivesParent?: true;
   /**
@@ -208,7 +216,9 @@ export function withoutHandlerData(record: JobRecord): JobRecord {
 
 export function encodeRecord(record: JobRecord): Uint8Array {
   const previous = isFinal(record.state) ? undefined : record.previous;
-  return new TextEncoder().encode(stringifyStored({ v: 1, ...record, previous }));
+  return new TextEncoder().encode(
+    stringifyStored(toStoredForm({ v: 1, ...record, previous } as JobRecord)),
+  );
 }
 
 /** Returns undefined unless the format version `v` is 1, so a bad record cannot block a message. */
@@ -217,7 +227,7 @@ export function decodeRecord(data: Uint8Array): JobRecord | undefined {
     | (JobRecord & { readonly v?: unknown })
     | null
     | undefined;
-  return record?.v === 1 ? record : undefined;
+  return record?.v === 1 ? fromStoredForm(record) : undefined;
 }
 
 /** Converts a record to the public status. */
@@ -262,18 +272,22 @@ export function toStoredMessage(thrown: unknown): string {
   return truncateText(messageOf(thrown), MAX_ERROR_MESSAGE_LENGTH).toWellFormed();
 }
 
+/** Returns the `maxResultBytes` of each of this many parts, or undefined for the usual limit. */
+export function resultLimitOfParts(total: number): number | undefined {
+  const share = Math.max(MIN_BYTES_OF_ONE_PART, Math.floor(MAX_BYTES_OF_ALL_PARTS / total));
+  return share < MAX_BYTES_BY_FIELD.result ? share : undefined;
+}
+
 /**
  * Validates a handler's result or progress, and returns the copy that readers will see.
  *
- * @param ctx Knows the values that were decrypted for the handler. A record is not encrypted, so it
- *   must not contain them.
- * @throws {TypeError} if the value is too large, JSON would lose a part of it, or it contains a
- *   decrypted value.
+ * @param maxBytes The limit of the value's JSON, before any encryption.
+ * @throws {TypeError} if the value is too large, or JSON would lose a part of it.
  */
 export function toStorable(
   value: unknown,
   field: keyof typeof MAX_BYTES_BY_FIELD,
-  ctx: Pick<MessageContext, "~holdsDecryptedText">,
+  maxBytes: number = MAX_BYTES_BY_FIELD[field],
 ): unknown {
   if (value === undefined) return undefined;
   const refusal = (reason: string, options?: ErrorOptions): TypeError =>
@@ -286,14 +300,12 @@ export function toStorable(
     throw refusal(messageOf(cause).replace(/^Cannot encode (\S+): /, "at $1, "), { cause });
   }
   if (json === undefined) throw refusal(`JSON cannot represent this ${typeof value}`);
-  const maxBytes = MAX_BYTES_BY_FIELD[field];
   // A UTF-16 code unit takes at most three bytes in UTF-8, so short text needs no measuring.
   const measuredBytes = 3 * json.length > maxBytes ? new TextEncoder().encode(json).length : 0;
   if (measuredBytes > maxBytes) {
     const cure = "store it elsewhere, and give a reference";
-    throw refusal(`it has ${measuredBytes} bytes, limit ${maxBytes}; ${cure}`);
+    const why = maxBytes < MAX_BYTES_BY_FIELD[field] ? ", because a job's parts share 64 MiB" : "";
+    throw refusal(`it has ${measuredBytes} bytes, limit ${maxBytes}${why}; ${cure}`);
   }
-  const copy = parseStored(json);
-  if (!ctx["~holdsDecryptedText"](copy)) return copy;
-  throw refusal("it contains a value that was encrypted in the message; give an id instead");
+  return parseStored(json);
 }

@@ -174,8 +174,9 @@ export class Splitter {
       timer.dueAtMs + UNFINISHED_RETENTION_MS,
       run.storedJob.record?.parentId === undefined ? 0 : run.storedJob.record.expiresAtMs,
     );
+    const parent = { id: ctx.messageId, expiresAtMs, partCount: prepared.length };
     const partEntries = prepared.flatMap((part) => {
-      const { record, timers } = this.#parts.buildWrite(part, ctx.messageId, expiresAtMs);
+      const { record, timers } = this.#parts.buildWrite(part, parent);
       return [records.entryOf(part.id, { ...record, renewedAtMs }), ...timers];
     });
     const splitFrom = { consumer: run.consumer, createdAtMs: run.createdAtMs ?? null };

@@ -31,7 +31,7 @@ export interface JobStatus<Result = unknown, Progress = unknown> {
   readonly result?: Result;
   /**
    * The error of the last attempt, if the job is `retrying` or `failed`. If the job is `done`, it
-   * says why the result could not be stored.
+   * says why the result could not be stored or decrypted.
    */
   readonly error?: { readonly name: string; readonly message: string };
   /**
@@ -78,7 +78,7 @@ export interface JobContext<Progress = unknown> extends HandlerContext {
 }
 
 /**
- * Handles one job. The return value is the job's result: any JSON value of up to 64 KiB, which
+ * Handles one job. The return value is the job's result: any JSON value of up to 1 MiB, which
  * may contain bigints. If the value cannot be stored, the job is still done, but
  * `Jobs.result` rejects.
  */

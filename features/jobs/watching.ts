@@ -27,12 +27,17 @@ const POLLS_BEFORE_SLOWDOWN = 8;
 const MIN_EARLY_INTERVAL_MS = 4;
 const MAX_EARLY_INTERVAL_MS = 128;
 
-/** Yields each change of a job. It keeps polling during a store outage, and returns on an abort. */
+/**
+ * Yields each change of a job. It keeps polling during an outage, and returns on an abort.
+ *
+ * @param open Decrypts a status. It rejects while the key service is down.
+ */
 export async function* watchJob(
   records: Records,
   id: string,
   { signal, ifUnknown }: JobWatchOptions,
   committedJobs: CommittedJobs | undefined,
+  open: (status: JobStatus) => Promise<JobStatus>,
 ): AsyncGenerator<JobStatus, void> {
   let nextLocalWrite = Promise.withResolvers<undefined>();
   const stopListening = records.listen(id, () => nextLocalWrite.resolve(undefined));
@@ -60,10 +65,15 @@ export async function* watchJob(
       if (status !== undefined) {
         // A running job renews `updatedAtMs` periodically, which alone is not worth reporting.
         const statusJson = stringifyStored({ ...status, updatedAtMs: 0 });
-        if (statusJson !== lastStatusJson) yield status;
-        if (isFinal(status.state)) return;
-        lastStatusJson = statusJson;
-        lastRecord = record;
+        const opened = statusJson === lastStatusJson
+          ? undefined
+          : await firstOf(open(status).catch(toUndefined), signal, toUndefined);
+        if (opened !== undefined) {
+          yield opened;
+          if (isFinal(status.state)) return;
+          lastStatusJson = statusJson;
+        }
+        if (!isFinal(status.state)) lastRecord = record;
       }
       const earlyIntervalMs = readResult &&
         chooseEarlyInterval(record, records.clock.elapsed() - startedAtMs, records.now());

@@ -41,7 +41,6 @@ export class MarkGraph {
   readonly references: References;
   readonly #stepsBySchema: Map<JsonSchema, readonly Subschema[]> = new Map();
   readonly #propertyNames: Set<unknown> = new Set();
-  readonly #constants: Set<unknown> = new Set();
   readonly #schemasLeadingToMark: Set<JsonSchema> = new Set();
 
   constructor(root: JsonSchema) {
@@ -59,7 +58,6 @@ export class MarkGraph {
         }
       }
       this.#stepsBySchema.set(schema, steps);
-      for (const value of [schema["const"], schema["enum"]].flat()) this.#constants.add(value);
       if (markOf(schema) !== null) this.#schemasLeadingToMark.add(schema);
       for (const { schema: child, target, key } of steps) {
         if (target === "member") this.#propertyNames.add(key);
@@ -81,11 +79,6 @@ export class MarkGraph {
   /** Returns true if any `properties` in the graph declares this name. */
   declares(name: string): boolean {
     return this.#propertyNames.has(name);
-  }
-
-  /** Returns true if any `enum` or `const` in the graph lists this text. */
-  hasConstant(text: string): boolean {
-    return this.#constants.has(text);
   }
 
   /** Returns true if `schema`, or any schema reachable from it, is marked. */

@@ -26,6 +26,7 @@ import { tickIn } from "../../internal/util/tick_meta.ts";
 import { callAsPromise } from "../../internal/util/timeouts.ts";
 import { activeContext, ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
+import type { Encryption } from "./marks.ts";
 
 /**
  * The context that a handler gets with each message: its metadata, an abort signal and `publish`.
@@ -129,8 +130,8 @@ export interface ErrorRedactor {
   (error: unknown, extraValues?: readonly unknown[]): unknown;
   /** Returns the personal values, so that they can be redacted from the error of a whole batch. */
   values(): readonly unknown[];
-  /** Returns true if a string in `value` repeats a secret string of eight or more characters. */
-  isRepeatedIn(value: unknown): boolean;
+  /** Set if whatever a job's handler makes of these values must be encrypted, by this plugin. */
+  readonly encryption?: Encryption | undefined;
 }
 
 /**
@@ -396,9 +397,9 @@ export class MessageContext implements HandlerContext {
     return this.#parts.origin;
   }
 
-  /** Returns true if a string in `value` repeats a secret string of eight or more characters. */
-  "~holdsDecryptedText"(value: unknown): boolean {
-    return this.#parts.errorRedactors.some((redactor) => redactor.isRepeatedIn(value));
+  /** The plugin that must encrypt a job's result, because the message has marked values. */
+  get "~encryption"(): Encryption | undefined {
+    return this.#parts.errorRedactors.find(({ encryption }) => encryption)?.encryption;
   }
 
   /** Registers a redactor for every later error from this delivery's schema, handler or plugins. */

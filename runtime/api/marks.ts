@@ -66,6 +66,14 @@ export interface Encryption {
    */
   encrypt(message: PublishContext, exact?: JsonObject): Promise<PublishChange | undefined>;
   /**
+   * Encrypts a job's result or progress. It throws `DependencyError` in an outage.
+   *
+   * @param nowMs The time by `Clock.elapsed`.
+   */
+  encryptText(text: string, nowMs: number): Promise<string>;
+  /** Reverses `encryptText`. It throws `DependencyError` in an outage. */
+  decryptText(ciphertext: string): Promise<string>;
+  /**
    * Returns a decrypted copy, in which each decrypted number is an exact number, and a function
    * that removes the decrypted values from an error. Returns `undefined` if the URN has no marks.
    */

@@ -117,6 +117,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "record_store.ts",
     "redriving.ts",
     "retrying.ts",
+    "sealed.ts",
     "split_messages.ts",
   ],
   runtime: [

@@ -28,7 +28,7 @@ import { Records } from "../../jobs/record_store.ts";
 import { createUrnMatcher } from "../filter/term.ts";
 import { requireClient } from "../model/client_of.ts";
 import type { TraceOptions } from "../reading/find.ts";
-import { type FoundJob, foundJobOf, isInQueues } from "../model/job_records.ts";
+import { type FoundJob, foundJobOf, hideIfSealed, isInQueues } from "../model/job_records.ts";
 import {
   earliestRunningExpiry,
   END_MS,
@@ -276,7 +276,7 @@ function toDetails(
     // A stored record can hold the `cause` of an earlier error. So show the cause only if it was
     // written at the record's last update.
     ...(record.error && cause?.updatedAtMs === updatedAtMs && { cause: cause.text }),
-    ...(lastProgress !== undefined && { lastProgress }),
+    ...(lastProgress !== undefined && { lastProgress: hideIfSealed(lastProgress) }),
     ...(run && run.queue === queue && { sinceMs: run.sinceMs, worker: run.worker }),
     ...(state === "waiting" && group && { sinceMs: Math.min(group.notBeforeMs, updatedAtMs) }),
   };

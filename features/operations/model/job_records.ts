@@ -15,6 +15,7 @@ import {
   recordIdOf,
   statusOf,
 } from "../../jobs/record_format.ts";
+import { Sealed } from "../../jobs/sealed.ts";
 
 /** The status of a job. Its result is left out, because that is the application's data. */
 export interface FoundJob extends Omit<JobStatus, "result"> {
@@ -25,7 +26,13 @@ export interface FoundJob extends Omit<JobStatus, "result"> {
 /** Converts a stored job record to its public form. */
 export function foundJobOf(id: string, record: JobRecord): FoundJob {
   const { result: _result, ...status } = statusOf(id, record);
+  if (status.progress !== undefined) status.progress = hideIfSealed(status.progress);
   return { ...status, queue: record.queue ?? null };
+}
+
+/** The tools never decrypt a job's progress. */
+export function hideIfSealed(progress: unknown): unknown {
+  return progress instanceof Sealed ? "[encrypted]" : progress;
 }
 
 /** Returns true if the job belongs to one of `queues`, or if no list is given. */

@@ -29,7 +29,7 @@ test("MessageContext has exactly the pinned members", () => {
     names(`constructor urn queue messageId traceId traceIdIsNew attempt headers key schedule replay
       signal envelope data delivery bigint limits checkKeys emit untilAborted leaveSlot beforeMark
       turn hasUserMiddleware lastWrite untimed cleanErrors withRedactedErrors redactError
-      keepingTrace with withoutReplay ~run ~origin ~waitingJobs ~holdsDecryptedText ~copyFor
+      keepingTrace with withoutReplay ~run ~origin ~waitingJobs ~encryption ~copyFor
       ~extendedMeta ~isPushed`),
   );
 });

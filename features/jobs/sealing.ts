@@ -1,0 +1,146 @@
+/**
+ * Encrypts the result and the progress of a job that has handled personal data: its message has
+ * marked values, or its handler has received something decrypted. `sealed.ts` defines how they are
+ * stored, and `opening.ts` decrypts them.
+ *
+ * A wrapper around the `gdpr` plugin may select a customer's key, so the cipher is reached through
+ * the plugin's `publish` hook, and in the handler's async context. Clear text is never stored in
+ * place of a value that the cipher refuses.
+ *
+ * @module
+ */
+
+import type { JsonObject } from "../../core/envelope.ts";
+import { BabelQueueError } from "../../core/errors.ts";
+import { codeOf } from "../../core/thrown.ts";
+import { captureAsyncContext } from "../../internal/util/async_context.ts";
+import type { MessageContext } from "../../runtime/api/context.ts";
+import type { ClientInternals } from "../../runtime/api/internals.ts";
+import { type Encryption, markSupportOf, type ToolContext } from "../../runtime/api/marks.ts";
+import type { PublishContext } from "../../runtime/api/plugin.ts";
+import { toDependencyError } from "../../runtime/delivery/outage.ts";
+import type { HandlerOutput } from "./record_format.ts";
+import { stringifyStored } from "./record_json.ts";
+import { Sealed } from "./sealed.ts";
+
+/** What a `Sealer` does about a value that the cipher refuses for good. */
+export interface Refusals {
+  /** Returns what to store in place of the result. */
+  ofResult(error: unknown): HandlerOutput;
+  ofProgress(error: unknown): void;
+}
+
+/** Encrypts the values of one run. Create it in the handler's async context. */
+export class Sealer {
+  readonly #client: ClientInternals;
+  readonly #ctx: MessageContext;
+  readonly #encryption: Encryption;
+  readonly #payload: JsonObject;
+  readonly #refusals: Refusals;
+  readonly #inHandlerContext: ReturnType<typeof captureAsyncContext> = captureAsyncContext();
+  /** The last output that was sealed, so that a repeated write does not call the cipher again. */
+  #lastOutput: { readonly result: unknown; readonly sealed: HandlerOutput } | undefined;
+
+  constructor(
+    client: ClientInternals,
+    ctx: MessageContext,
+    encryption: Encryption,
+    refusals: Refusals,
+  ) {
+    this.#client = client;
+    this.#ctx = ctx;
+    this.#encryption = encryption;
+    // The handler may change its data, and remove the field that selects the key.
+    this.#payload = { ...ctx.envelope.data, ...ctx.data as JsonObject };
+    this.#refusals = refusals;
+  }
+
+  /** @throws {DependencyError} while the key service is down. */
+  async sealOutput<Output extends HandlerOutput>(output: Output): Promise<Output> {
+    const { result } = output;
+    if (result === undefined) return output;
+    if (this.#lastOutput?.result !== result) {
+      const sealed = await this.#seal(result).then(
+        (sealedResult): HandlerOutput => ({ result: sealedResult }),
+        (error) => this.#refusals.ofResult(rethrowOutage(error)),
+      );
+      this.#lastOutput = { result, sealed };
+    }
+    return { ...output, ...this.#lastOutput.sealed };
+  }
+
+  /**
+   * Returns the progress to store, or undefined if the cipher refuses it for good.
+   *
+   * @throws {DependencyError} while the key service is down.
+   */
+  async sealProgress(progress: unknown): Promise<unknown> {
+    if (isProgressBar(progress)) return progress;
+    return await this.#seal(progress).catch((error) =>
+      this.#refusals.ofProgress(rethrowOutage(error))
+    );
+  }
+
+  #seal(value: unknown): Promise<Sealed> {
+    const text = stringifyStored(value);
+    return this.#inHandlerContext(async () => new Sealed(await this.#encrypt(text)));
+  }
+
+  async #encrypt(text: string): Promise<string> {
+    const encryption = this.#encryption;
+    const encrypt = (): Promise<string> =>
+      encryption.encryptText(text, this.#client.clock.elapsed());
+    // A plugin that only decrypts has no `publish` hook.
+    if (!encryption.encrypts) return await encrypt();
+    const plugin = this.#client.plugins().find((plugin) =>
+      markSupportOf([plugin], "").encryptions[0] === encryption
+    );
+    let ciphertext: string | undefined;
+    const tool: ToolContext<undefined> = {
+      "~tool": async () => void (ciphertext = await encrypt()),
+    };
+    await plugin?.publish?.({ ...this.#toPublishContext(), ...tool }, () => Promise.resolve(""));
+    if (ciphertext !== undefined) return ciphertext;
+    const reason = "the gdpr plugin is not active, or its wrapper has not called its publish hook";
+    throw new BabelQueueError("unsupported", reason);
+  }
+
+  #toPublishContext(): PublishContext {
+    const { urn, messageId, queue, traceId, headers, envelope: { meta } } = this.#ctx;
+    // The run's own signal may have aborted, and a checkpoint must still be stored.
+    const { signal } = new AbortController();
+    const data = this.#payload;
+    return {
+      urn,
+      messageId,
+      queue,
+      data,
+      traceId,
+      meta,
+      headers,
+      key: undefined,
+      delayMs: 0,
+      signal,
+    };
+  }
+}
+
+/** Returns any error but an outage, which it throws. */
+function rethrowOutage(thrown: unknown): unknown {
+  const error = toDependencyError(thrown);
+  if (codeOf(error) === "dependency") throw error;
+  return error;
+}
+
+/** Returns true for the three forms of progress that a reader without the key may see. */
+function isProgressBar(progress: unknown): boolean {
+  if (typeof progress !== "object" || progress === null) return isPercentage(progress);
+  const { percent, done, total } = progress as Record<string, unknown>;
+  const fieldCount = Object.keys(progress).length;
+  return (fieldCount === 1 && isPercentage(percent)) ||
+    (fieldCount === 2 && Number.isInteger(done) && Number.isInteger(total));
+}
+
+function isPercentage(value: unknown): boolean {
+  return typeof value === "number" && value >= 0 && value <= 100;
+}

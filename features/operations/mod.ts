@@ -105,3 +105,15 @@ export { jobQueueHints } from "./reading/job_queues.ts";
 export { type JobSearch, searchJobs } from "./changing/job_search.ts";
 export { cancelJob, findJob, type JobDetails, listJobs } from "./changing/jobs.ts";
 export { planRetryJobs } from "./changing/retry_jobs.ts";
+export { planErase } from "./changing/erase/plan.ts";
+export type {
+  ApplyErasureOptions,
+  EraseOptions,
+  ErasureCount,
+  ErasureGap,
+  ErasureKind,
+  ErasurePlan,
+  ErasureProgress,
+  ErasureReport,
+  ErasureSummary,
+} from "./model/erasure.ts";

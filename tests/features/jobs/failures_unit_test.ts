@@ -70,15 +70,15 @@ test("a job whose handler returns after its timeout is retried and then fails", 
 
 test("a job whose result is too large is done, and result() rejects with the size", () =>
   withJobs({}, async ({ jobs, run }) => {
-    // The limit is 65,536 bytes of JSON, which this string exceeds by its two quotes.
-    jobs.handle(JOB, () => "x".repeat(65_536));
+    // The limit is 1,048,576 bytes of JSON, which this string exceeds by its two quotes.
+    jobs.handle(JOB, () => "x".repeat(1_048_576));
     const id = await jobs.publish(JOB, {});
     await run();
     const { state, attempt } = (await jobs.status(id))!;
     assert.deepEqual({ state, attempt }, { state: "done", attempt: 1 });
     await assert.rejects(jobs.result(id), {
       code: "invalid_data",
-      message: /65538 bytes, limit 65536/,
+      message: /1048578 bytes, limit 1048576/,
     });
   }));
 

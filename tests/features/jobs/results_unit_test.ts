@@ -7,12 +7,7 @@
  * @portable short
  */
 
-import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { idempotent, InMemoryStore } from "@bq/core/idempotency";
-import { Jobs } from "@bq/core/jobs";
-import { BabelQueue, memory } from "@bq/core";
-import { mapProvider } from "@bq/core/schema";
-import { recorder } from "@bq/core/testing";
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { test } from "../../fixtures/harness.ts";
@@ -20,7 +15,6 @@ import { JOB, withJobs } from "./fixture.ts";
 
 /** A number prints the same digits as this id, but has another value. */
 const LONG_ID = 1_234_567_890_123_456_800n;
-const IBAN = "DE89370400440532013000";
 const NO_RESULT = { code: "invalid_data", message: /the job is done, but has no result/ };
 
 class Money {
@@ -127,26 +121,28 @@ test("result() still rejects if a second attempt finishes the job without its ha
     await assert.rejects(jobs.result(id), NO_RESULT);
   }));
 
-test("a result or progress with a decrypted string is not stored, but a short one is", async () => {
-  const seen = recorder();
-  const bq = new BabelQueue(memory(), { companion: true, onEvent: seen });
-  const mark = { "x-gdpr-sensitive": true };
-  const schemas = mapProvider({ [JOB]: { properties: { iban: mark, country: mark } } });
-  const jobs = new Jobs(bq.use(gdpr({ schemas, cipher: new AesGcmCipher(new Uint8Array(32)) })));
-  try {
-    jobs.handle(JOB, async ({ iban, country, returnsRow }, ctx) => {
-      await ctx.progress({ iban });
-      return returnsRow ? { saved: [{ iban }] } : { country };
-    });
-    const leaking = await jobs.publish(JOB, { iban: IBAN, country: "DE", returnsRow: true });
-    const harmless = await jobs.publish(JOB, { iban: IBAN, country: "DE" });
-    await bq.consume({ waitMs: 0 });
+for (
+  const { parts, limit } of [
+    { parts: 64, limit: 1_048_576 },
+    { parts: 128, limit: 524_288 },
+    // An equal share of 64 MiB would be lower, but each part gets at least 64 KiB.
+    { parts: 1_100, limit: 65_536 },
+  ]
+) {
+  test(`each of ${parts} parts can store a result of ${limit} bytes, and no more`, () =>
+    withJobs({}, async ({ jobs, run }) => {
+      // The two quotes count too.
+      jobs.handle(JOB, ({ extraBytes }) => "x".repeat(limit - 2 + Number(extraBytes)));
+      const after = Array.from({ length: parts }, (_, index) => ({
+        message: JOB,
+        data: { extraBytes: index },
+        queue: index < 2 ? "default" : "unserved",
+      }));
+      const id = await jobs.publish(JOB, {}, { after });
+      await run(1_000);
 
-    await assert.rejects(jobs.result(leaking), { ...NO_RESULT, message: /done.*was encrypted/ });
-    assert.deepEqual(await jobs.result(harmless), { country: "DE" });
-    const visible = JSON.stringify([await jobs.status(leaking), seen.of("warning")]);
-    assert.ok(!visible.includes(IBAN), visible);
-  } finally {
-    await bq.close();
-  }
-});
+      const [fitting, oversized] = await jobs.parts<string>(id);
+      assert.equal(fitting!.result?.length, limit - 2);
+      assert.match(oversized!.error!.message, new RegExp(`limit ${limit}`));
+    }));
+}

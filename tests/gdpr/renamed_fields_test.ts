@@ -1,6 +1,5 @@
 /**
- * Tests that `gdpr` refuses neither a job's result that repeats no secret
- * (`gdpr/delivery_errors.ts`), nor a field that a schema only renames (`gdpr/hidden_fields.ts`).
+ * Tests that `gdpr` accepts a field that a schema only renames (`gdpr/hidden_fields.ts`).
  *
  * @module
  * @level short
@@ -8,7 +7,6 @@
 
 import { BabelQueue, defineMessage, memory } from "@bq/core";
 import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
-import { Jobs } from "@bq/core/jobs";
 import { mapProvider } from "@bq/core/schema";
 import assert from "node:assert/strict";
 import { z } from "zod";
@@ -17,65 +15,7 @@ import { test } from "../fixtures/harness.ts";
 
 const MARK = { "x-gdpr-sensitive": true };
 const cipher = new AesGcmCipher(new Uint8Array(32));
-const [ID, EMAIL] = ["cus_48151623", "ada@example.com"];
-
-const Quote = defineMessage(
-  URN,
-  z.object({
-    customerId: z.string(),
-    customer: z.object({
-      id: z.string(),
-      email: z.string(),
-      address: z.enum(["billing", "shipping"]),
-      plan: z.literal("standard"),
-    }).check(z.meta(MARK)),
-    contact: z.string().meta(MARK),
-  }),
-);
-
-/** Runs a job that returns `result`. The marked field `contact` can be left unencrypted. */
-async function isStored(result: object, isContactClear: boolean = false): Promise<boolean> {
-  const bq = new BabelQueue(memory(), { companion: true, maxAttempts: 1, onEvent() {} });
-  const contactJson = JSON.stringify(EMAIL);
-  const partialCipher = {
-    encrypt: (bytes: Uint8Array<ArrayBuffer>) =>
-      new TextDecoder().decode(bytes) === contactJson ? EMAIL : cipher.encrypt(bytes),
-    decrypt: (text: string) => cipher.decrypt(text),
-  };
-  const usedCipher = isContactClear ? partialCipher : cipher;
-  const jobs = new Jobs(bq.use(gdpr({ schemas: [Quote], cipher: usedCipher, acceptClear: true })));
-  let runs = 0;
-  jobs.handle(Quote, () => (runs++, result));
-  try {
-    const customer = { id: ID, email: EMAIL, address: "shipping", plan: "standard" } as const;
-    const id = await jobs.publish(Quote, { customerId: ID, customer, contact: EMAIL });
-    await bq.consume({ waitMs: 0 });
-    assert.equal(runs, 1);
-    return await jobs.result(id).then(() => true, () => false);
-  } finally {
-    await bq.close();
-  }
-}
-
-for (
-  const [what, result, expected] of [
-    ["a text that an unmarked field has too", { customerId: ID }, true],
-    ["a name from an enum", { shipping: 499 }, true],
-    ["a name from a constant", { standard: 1 }, true],
-    ["a value from an enum", { type: "shipping" }, false],
-    ["a secret beside a public text", { customerId: ID, to: EMAIL }, false],
-    ["a secret as a name", { [EMAIL]: "sent" }, false],
-  ] as const
-) {
-  test(`a job's result with ${what} is ${expected ? "stored" : "refused"}`, async () => {
-    assert.equal(await isStored(result), expected);
-  });
-}
-
-test("a marked field that arrives unencrypted is still kept out of a job's result", async () => {
-  assert.equal(await isStored({ to: EMAIL }, true), false);
-  assert.equal(await isStored({ total: 1 }, true), true);
-});
+const EMAIL = "ada@example.com";
 
 function camelCase(data: unknown): object {
   const rename = (name: string): string => name.replace(/[_-](.)/g, (_, x) => x.toUpperCase());

@@ -22,6 +22,7 @@ import { ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { CallKind } from "../companion/store/call_kinds.ts";
 import { CallBatcher } from "../companion/store/call_line.ts";
+import { findInPieces } from "../companion/store/find_pieces.ts";
 import type { Link } from "../companion/link.ts";
 import type { CompanionStore, StoredTimer, TimerSwap } from "../companion/store/store.ts";
 import { CALL_TIMEOUT_MS } from "../companion/store/store_calls.ts";
@@ -50,6 +51,8 @@ const MAX_SWEEP_BYTES = 4_194_304;
 export interface VersionedRecord {
   readonly record?: JobRecord | undefined;
   readonly version?: string | undefined;
+  /** The size of the entry that was read. Redis copies all of it to compare the version. */
+  readonly storedBytes?: number | undefined;
   /** An expired record of a cancelled job whose message may still arrive. See `cancelling.ts`. */
   readonly expiredCancel?: JobRecord;
 }
@@ -127,8 +130,21 @@ export class Records {
   }
 
   async #find(timerIds: readonly string[]): Promise<readonly (StoredEntry | undefined)[]> {
+    const found: (StoredEntry | undefined)[] = [];
+    const pieces = findInPieces(timerIds, (ids, maxBytes) => this.#findPiece(ids, maxBytes));
+    for await (const { entries } of pieces) found.push(...entries);
+    return found;
+  }
+
+  async #findPiece(
+    timerIds: readonly string[],
+    maxBytes: number,
+  ): Promise<readonly (StoredEntry | undefined)[]> {
     const startedAtMs = this.clock.elapsed();
-    const entries = await this.call("read jobs", (store, signal) => store.find(timerIds, signal));
+    const entries = await this.call(
+      "read jobs",
+      (store, signal) => store.find(timerIds, signal, maxBytes),
+    );
     const tookMs = this.clock.elapsed() - startedAtMs;
     this.roundTripMs = Math.min(tookMs, 1.01 * this.roundTripMs || tookMs);
     return entries;
@@ -138,11 +154,13 @@ export class Records {
   toRecord(entry: StoredEntry | undefined): VersionedRecord {
     const record = entry && decodeRecord(entry.data);
     const version = entry?.version;
+    const storedBytes = entry?.data.length;
     const nowMs = this.now();
-    if (record === undefined || record.expiresAtMs > nowMs) return { record, version };
+    if (record === undefined || record.expiresAtMs > nowMs) return { record, version, storedBytes };
     return {
       record: undefined,
       version,
+      storedBytes,
       ...(keptUntilMs(record) > nowMs && { expiredCancel: record }),
     };
   }
@@ -189,7 +207,9 @@ export class Records {
     evenIfFull?: boolean,
   ): Promise<VersionedRecord | undefined> {
     const swap = this.#toSwap(id, current, write);
-    const bytes = swap.timers.reduce((sum, { data }) => sum + data.length, 0);
+    const writtenBytes = swap.timers.reduce((sum, { data }) => sum + data.length, 0);
+    // A small write over a large record, as in an erasure, is much work for the store too.
+    const bytes = Math.max(writtenBytes, current.storedBytes ?? 0);
     const ticket = { id: swap.timers[0]!.id, bytes, caller: batchKey, evenIfFull };
     return await this.#swapBatcher.submit(swap, ticket) ? this.#announce(swap, write) : undefined;
   }

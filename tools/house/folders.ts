@@ -182,6 +182,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "link.ts",
     "store/call_kinds.ts",
     "store/call_line.ts",
+    "store/find_pieces.ts",
     "store/store.ts",
     "store/store_calls.ts",
     "timer_changes.ts",

@@ -131,20 +131,26 @@ export class SqlTable {
     const lockClause = this.#dialect === "sqlite"
       ? ""
       : ` ORDER BY id FOR UPDATE${ifLocked === "skip" ? " SKIP LOCKED" : ""}`;
-    return await this.read(tx, ids, columns, lockClause);
+    return await this.read(tx, ids, columns, [], lockClause);
   }
 
-  /** Reads `id` and `columns` of the given rows. `lockClause` is appended to the statement. */
+  /**
+   * Reads `id` and `columns` of the given rows.
+   *
+   * @param columnValues The values of the placeholders in `columns`.
+   * @param lockClause Appended to the statement.
+   */
   async read(
     db: SqlRunner,
     ids: readonly Uint8Array[],
     columns: string,
+    columnValues: readonly SqlValue[] = [],
     lockClause: string = "",
   ): Promise<SqlRow[]> {
     const rows: SqlRow[] = [];
     for (const [where, values] of whereIdIn(ids)) {
       const sql = `SELECT id, ${columns} FROM ${this.#hinted} ${where}${lockClause}`;
-      rows.push(...await queryStoreRows(db, sql, values));
+      rows.push(...await queryStoreRows(db, sql, [...columnValues, ...values]));
     }
     return rows;
   }

@@ -32,6 +32,11 @@ import {
 } from "../store/store.ts";
 
 const TIMER_COLUMNS = "version, queue, due_at, data";
+/** `TIMER_COLUMNS` and `size`. Data that is larger than the placeholder's value is null. */
+const SIZED_TIMER_COLUMNS = "version, queue, due_at, LENGTH(data) AS size, " +
+  "CASE WHEN LENGTH(data) <= ? THEN data END AS data";
+/** PostgreSQL compares a length with a 32-bit integer. */
+const MAX_SQL_INTEGER = 2 ** 31 - 1;
 
 /** The version of a row that only holds a lock, and is deleted before its transaction commits. */
 const PLACEHOLDER_VERSION = "~placeholder";
@@ -146,13 +151,57 @@ export class SqlTimers {
   async find(
     ids: readonly string[],
     signal: AbortSignal,
+    maxBytes?: number,
   ): Promise<readonly (StoredTimer | undefined)[]> {
     const rows = await this.#calls.read(
       signal,
-      (db) => this.#rows.read(db, ids.map(bytesOf), TIMER_COLUMNS),
+      (db) =>
+        maxBytes === undefined
+          ? this.#readEach(db, ids, TIMER_COLUMNS)
+          : this.#readUpToBytes(db, ids, maxBytes),
     );
-    const byId = new Map(rows.map(toTimer).map((timer) => [timer.id, timer]));
+    return rows.map((row) => row && toTimer(row));
+  }
+
+  /** Returns the row or undefined for each id. */
+  async #readEach(
+    db: SqlRunner,
+    ids: readonly string[],
+    columns: string,
+    columnValues?: readonly SqlValue[],
+  ): Promise<(SqlRow | undefined)[]> {
+    const rows = await this.#rows.read(db, ids.map(bytesOf), columns, columnValues);
+    const byId = new Map(rows.map((row) => [textOf(row["id"]), row]));
     return ids.map((id) => byId.get(id.toWellFormed()));
+  }
+
+  /**
+   * Like `#readEach`, but stops after the row with which the total size reaches `maxBytes`.
+   *
+   * The first statement returns each row's size, but its data only if that fits in an equal share
+   * of `maxBytes`. So small rows need no second statement.
+   */
+  async #readUpToBytes(
+    db: SqlRunner,
+    ids: readonly string[],
+    maxBytes: number,
+  ): Promise<(SqlRow | undefined)[]> {
+    const share = Math.min(Math.floor(maxBytes / ids.length), MAX_SQL_INTEGER);
+    const rows: (SqlRow | undefined)[] = [];
+    const largeIndexes: number[] = [];
+    let bytes = 0;
+    for (const row of await this.#readEach(db, ids, SIZED_TIMER_COLUMNS, [share])) {
+      const size = Number(row?.["size"] ?? 0);
+      if (size > share) largeIndexes.push(rows.length);
+      rows.push(row);
+      bytes += size;
+      if (bytes >= maxBytes) break;
+    }
+    // A large row may have changed in the meantime, so its version is read again with its data.
+    const largeIds = largeIndexes.map((index) => ids[index]!);
+    const largeRows = await this.#readEach(db, largeIds, TIMER_COLUMNS);
+    for (const [position, index] of largeIndexes.entries()) rows[index] = largeRows[position];
+    return rows;
   }
 
   #toRows(timers: readonly StoredTimer[]): Promise<NewRow[]> {

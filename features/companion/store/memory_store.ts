@@ -71,8 +71,12 @@ export class MemoryCompanionStore implements CompanionStore {
     }));
   }
 
-  find(ids: readonly string[]): Promise<readonly (StoredTimer | undefined)[]> {
-    return Promise.resolve(ids.map((id) => this.#timersById.get(id)));
+  find(
+    ids: readonly string[],
+    _signal?: AbortSignal,
+    maxBytes: number = Infinity,
+  ): Promise<readonly (StoredTimer | undefined)[]> {
+    return Promise.resolve(takeUpToBytes(ids.map((id) => this.#timersById.get(id)), maxBytes));
   }
 
   claim({ queues, nowMs, untilMs, max, maxBytes }: TimerClaim): Promise<ClaimedTimers> {
@@ -238,11 +242,14 @@ function indexAfter(sorted: readonly Position[], { dueAtMs, id }: Position): num
 }
 
 /** Returns the timers up to and including the one with which the total size reaches `maxBytes`. */
-function takeUpToBytes(timers: readonly StoredTimer[], maxBytes: number): readonly StoredTimer[] {
+function takeUpToBytes<Timer extends StoredTimer | undefined>(
+  timers: readonly Timer[],
+  maxBytes: number,
+): readonly Timer[] {
   let bytes = 0;
-  return timers.filter(({ data }) => {
+  return timers.filter((timer) => {
     const hasRoom = bytes < maxBytes;
-    bytes += data.length;
+    bytes += timer?.data.length ?? 0;
     return hasRoom;
   });
 }

@@ -237,10 +237,17 @@ export interface CompanionStore {
     signal: AbortSignal,
     evenIfFull?: boolean,
   ): Promise<readonly ReplacementResult[]>;
-  /** Looks up 1 to 500 ids, and returns the timer or undefined for each. */
+  /**
+   * Looks up 1 to 500 ids, and returns the timer or undefined for each.
+   *
+   * @param maxBytes A positive number. The store may stop after the timer with which the data
+   *   reaches this many bytes in total. It then returns a shorter list, for the first ids only, and
+   *   the caller asks again for the others.
+   */
   find(
     ids: readonly string[],
     signal: AbortSignal,
+    maxBytes?: number,
   ): Promise<readonly (Omit<StoredTimer, "dueAtMs"> | undefined)[]>;
   /** Leases due timers and marks them as claimed. No other claim gets them during the lease. */
   claim(claim: TimerClaim, signal: AbortSignal): Promise<ClaimedTimers>;

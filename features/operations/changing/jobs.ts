@@ -13,6 +13,7 @@ import { asError } from "../../../core/thrown.ts";
 import { abortSignal, checkOptions, flag, text } from "../../../internal/util/option_checks.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
+import { findInPieces } from "../../companion/store/find_pieces.ts";
 import { readWorkerRows } from "../../companion/workers/reports.ts";
 import { cancelJob as cancel } from "../../jobs/cancelling.ts";
 import { Groups, partIdsIn } from "../../jobs/groups.ts";
@@ -24,17 +25,12 @@ import {
   MAX_ID_LENGTH,
   recordIdOf,
 } from "../../jobs/record_format.ts";
-import { Records } from "../../jobs/record_store.ts";
+import { Records, type StoredEntry } from "../../jobs/record_store.ts";
 import { createUrnMatcher } from "../filter/term.ts";
 import { requireClient } from "../model/client_of.ts";
 import type { TraceOptions } from "../reading/find.ts";
 import { type FoundJob, foundJobOf, hideIfSealed, isInQueues } from "../model/job_records.ts";
-import {
-  earliestRunningExpiry,
-  END_MS,
-  JobScan,
-  MAX_RECORDS_PER_PAGE,
-} from "../reading/job_scan.ts";
+import { earliestRunningExpiry, END_MS, JobScan } from "../reading/job_scan.ts";
 import { dueTimesOf, waitsSince } from "../reading/job_times.ts";
 import { queueList } from "../reading/queues.ts";
 import { untilAborted } from "../reading/timers.ts";
@@ -301,11 +297,14 @@ export async function* readRecords(
   signal?: AbortSignal,
 ): AsyncGenerator<RecordEntry> {
   const ids = jobIds.filter((id) => id !== "" && id.length <= MAX_ID_LENGTH);
-  for (let offset = 0; offset < ids.length; offset += MAX_RECORDS_PER_PAGE) {
-    const page = ids.slice(offset, offset + MAX_RECORDS_PER_PAGE);
-    for (const [i, stored] of (await untilAborted(fetchPage(records, page), signal)).entries()) {
+  const pieces = findInPieces(
+    ids,
+    (page, maxBytes) => untilAborted(fetchPage(records, page, maxBytes), signal),
+  );
+  for await (const { start, entries } of pieces) {
+    for (const [index, stored] of entries.entries()) {
       const record = stored && decodeRecord(stored.data);
-      if (record && record.expiresAtMs > records.now()) yield [page[i]!, record];
+      if (record && record.expiresAtMs > records.now()) yield [ids[start + index]!, record];
     }
   }
 }
@@ -317,12 +316,13 @@ export async function* readRecords(
 async function fetchPage(
   records: Records,
   ids: readonly string[],
-): Promise<readonly ({ readonly data: Uint8Array } | undefined)[]> {
+  maxBytes: number,
+): Promise<readonly (StoredEntry | undefined)[]> {
   const { link } = records;
   const keys = ids.map((id) => recordIdOf(link.names.jobs, id));
   const result = await records.call<Awaited<ReturnType<typeof fetchPage>> | Error>(
     "read jobs",
-    (store, signal) => store.find(keys, signal).catch(asError),
+    (store, signal) => store.find(keys, signal, maxBytes).catch(asError),
   );
   if (!(result instanceof Error)) return result;
   // Distinguish an outage from a refusal: if the store is down, listing the workers throws too.

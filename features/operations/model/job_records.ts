@@ -7,6 +7,7 @@
 
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
+import { findInPieces } from "../../companion/store/find_pieces.ts";
 import type { JobStatus } from "../../jobs/mod.ts";
 import {
   decodeRecord,
@@ -57,18 +58,27 @@ export async function findJobsById(
 ): Promise<FoundJob[]> {
   const { calls, names, host: { clock } } = await linkOf(bq);
   const ids = requestedIds.filter((id) => id.length <= MAX_ID_LENGTH);
-  if (ids.length === 0) return [];
-  const storedEntries = await calls.call(
-    "read jobs",
-    (store, signal) =>
-      store.find(ids.map((id) => recordIdOf(names.jobs, id)), signal).catch(() => {
-        onUnreadable?.();
-        return [];
-      }),
+  let isUnreadable = false;
+  const pieces = findInPieces(
+    ids.map((id) => recordIdOf(names.jobs, id)),
+    (keys, maxBytes) =>
+      calls.call("read jobs", (store, signal) =>
+        store.find(keys, signal, maxBytes).catch(() => {
+          isUnreadable = true;
+          return keys.map(() => undefined);
+        })),
   );
-  return storedEntries.flatMap((entry, index) => {
-    const record = entry && decodeRecord(entry.data);
-    if (record === undefined || record.expiresAtMs <= clock.now()) return [];
-    return [foundJobOf(ids[index]!, record)];
-  });
+  const jobs: FoundJob[] = [];
+  for await (const { start, entries } of pieces) {
+    if (isUnreadable) {
+      onUnreadable?.();
+      return [];
+    }
+    for (const [index, entry] of entries.entries()) {
+      const record = entry && decodeRecord(entry.data);
+      if (record === undefined || record.expiresAtMs <= clock.now()) continue;
+      jobs.push(foundJobOf(ids[start + index]!, record));
+    }
+  }
+  return jobs;
 }

@@ -21,7 +21,7 @@ import type { Records } from "../../jobs/record_store.ts";
 import { untilAborted } from "./timers.ts";
 
 /** Maximum number of records fetched per store call. */
-export const MAX_RECORDS_PER_PAGE = 500;
+const MAX_RECORDS_PER_PAGE = 500;
 
 /** A time later than any record's expiry. */
 export const END_MS: number = Number.MAX_SAFE_INTEGER;

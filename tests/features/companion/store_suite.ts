@@ -242,6 +242,35 @@ const CASES: Readonly<Record<string, Case>> = {
     assert.deepEqual(normalized, [stored[1], undefined, stored[0]]);
   },
 
+  async "find() with maxBytes stops after the timer that reaches it"(store) {
+    // The ids span three of the Redis store's reads, and `gone` counts for nothing.
+    const ids = ["gone", ...Array.from({ length: 20 }, (_, index) => `${index}`)];
+    const data = new Uint8Array(100).fill(0x61);
+    await store.put(ids.slice(1).map((id) => timer(id, { data })), NEVER_ABORTED);
+    const findIds = async (maxBytes: number): Promise<string[]> =>
+      (await store.find(ids, NEVER_ABORTED, maxBytes)).map((found) => found?.id ?? "gone");
+
+    assert.deepEqual(await findIds(1), ids.slice(0, 2));
+    assert.deepEqual(await findIds(700), ids.slice(0, 8));
+    assert.deepEqual(await findIds(701), ids.slice(0, 9));
+    assert.deepEqual(await findIds(2_000), ids);
+    assert.deepEqual(await findIds(Number.MAX_SAFE_INTEGER), ids);
+  },
+
+  async "find() with maxBytes returns large, small, missing and repeated ids in order"(store) {
+    const large = timer("large", { version: "v2", data: new Uint8Array(2 ** 20).fill(0xfe) });
+    const [small, unread] = [timer("small"), timer("unread")];
+    await store.put([large, small, unread], NEVER_ABORTED);
+
+    const ids = ["small", "large", "gone", "small", "large", "unread"];
+    const found = await store.find(ids, NEVER_ABORTED, 2 * large.data.length);
+
+    const normalized = found.map((result) =>
+      result && timer(result.id, { version: result.version, data: new Uint8Array(result.data) })
+    );
+    assert.deepEqual(normalized, [small, large, undefined, small, large]);
+  },
+
   async "a worker stores a retry under its message's id, and parks an unreadable timer"(store) {
     await store.put([timer("junk", { queue: "memory:default", dueAtMs: 0 })], NEVER_ABORTED);
     const companion = defineCompanion(store);

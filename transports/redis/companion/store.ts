@@ -138,10 +138,11 @@ export abstract class ScriptStore implements CompanionStore {
   async find(
     ids: readonly string[],
     signal: AbortSignal,
+    maxBytes: number = Number.MAX_SAFE_INTEGER,
   ): Promise<readonly (Omit<StoredTimer, "dueAtMs"> | undefined)[]> {
-    const call = { script: scripts.READ, keys: [this.keys.timers], args: ["HMGET", ...ids] };
+    const call = { script: scripts.FIND, keys: [this.keys.timers], args: [`${maxBytes}`, ...ids] };
     const records = await this.#runList(call, signal);
-    return ids.map((id, index) => decodeHolder(id, records[index]));
+    return records.map((record, index) => decodeHolder(ids[index]!, record));
   }
 
   #put(

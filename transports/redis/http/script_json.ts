@@ -94,8 +94,13 @@ function hasExpectedShape({ script, keys, args }: ScriptCall, reply: RedisReply)
     case "pause":
     case "settle":
       return typeof reply === "number";
-    case "read":
-      return Array.isArray(reply) && (args[0] !== "HMGET" || reply.length === args.length - 1);
+    case "find": {
+      if (!Array.isArray(reply)) return false;
+      // The reply may cover fewer ids only if it has reached the size in the first argument.
+      const idCount = args.length - 1;
+      const bytes = reply.reduce((sum: number, item) => sum + (isBytes(item) ? item.length : 0), 0);
+      return reply.length === idCount || (reply.length < idCount && bytes >= Number(args[0]));
+    }
     default:
       return Array.isArray(reply);
   }

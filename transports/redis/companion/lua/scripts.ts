@@ -38,6 +38,14 @@ export const COUNT: Script = {
     "local reply = {}\nfor i, line in ipairs(KEYS) do\nlocal count = redis.call('ZCARD', line)\nreply[2 * i - 1] = count\nreply[2 * i] = count > 0 and redis.call('ZRANGE', line, 0, 0, 'WITHSCORES')[2] or ''\nend\nreturn reply",
 };
 
+/** Reads timers by id, and stops after the one with which their data reaches a size. See find.lua. */
+export const FIND: Script = {
+  name: "find",
+  sha: "c6b35461b1017c5339a6600b005226d64ba3ce47",
+  source:
+    "local IDS_PER_READ = 8\nlocal reply, count, room = {}, 0, tonumber(ARGV[1])\nfor from = 2, #ARGV, IDS_PER_READ do\nlocal records = redis.call('HMGET', KEYS[1], unpack(ARGV, from, math.min(from + IDS_PER_READ - 1, #ARGV)))\nfor i = 1, #records do\nlocal record = records[i]\ncount = count + 1\nreply[count] = record\nif record then\nroom = room - #record + (string.find(record, '\\n', 1, true) or 0)\nif room <= 0 then\nreturn reply\nend\nend\nend\nend\nreturn reply",
+};
+
 /** Reads a page of a queue's timers, ordered by due time and then id. See list.lua. */
 export const LIST: Script = {
   name: "list",

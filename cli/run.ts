@@ -14,6 +14,7 @@ import { addChecks } from "./commands/checks.ts";
 import { addCompletion } from "./commands/completion.ts";
 import { addDlqRead } from "./commands/dlq_look.ts";
 import { addDlqWrite } from "./commands/dlq_write.ts";
+import { addErase } from "./commands/erase.ts";
 import { addJobs } from "./commands/jobs.ts";
 import { addPeek } from "./commands/peek.ts";
 import { addStats } from "./commands/stats.ts";
@@ -142,6 +143,7 @@ export function createProgram(session: Session, args: readonly string[]): Comman
   addTimers(program, session);
   addSchedules(program, session);
   addJobs(program, session);
+  addErase(program, session);
   addPauses(program, session);
   addContracts(program, session);
   addChecks(program, session);

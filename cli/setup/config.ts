@@ -6,6 +6,7 @@
 
 import type { BabelQueueOptions, MessageDefinition, Middleware, Plugin } from "@bq/core";
 import type { Cipher } from "@bq/core/gdpr";
+import type { OutboxWriterStore } from "@bq/core/outbox";
 import type { SignedBypassOptions } from "@bq/core/redrive";
 import type { SchemaProvider } from "@bq/core/schema";
 import { checkOptions, messageOf, type OptionCheck, type Transport } from "@bq/core/transport";
@@ -33,7 +34,7 @@ export interface Config {
   /** The options of the application's client, such as `deadLetter` and `maxAttempts`. */
   readonly options?: BabelQueueOptions;
   /**
-   * The work queues that `stats`, `trace`, `doctor` and `serve` cover.
+   * The work queues that `stats`, `trace`, `erase`, `doctor` and `serve` cover.
    *
    * @default {those that the broker lists}
    */
@@ -49,6 +50,8 @@ export interface Config {
    * side effects. Workers verify the signature with `replayGuard`.
    */
   readonly bypass?: SignedBypassOptions;
+  /** The application's outbox store, from which `erase` deletes a customer's rows. */
+  readonly outbox?: OutboxWriterStore;
   /** The application's plugins, in the order in which it uses them. */
   readonly plugins?: readonly (Plugin | Middleware)[];
 }
@@ -103,6 +106,7 @@ const CONFIG_CHECKS: Record<keyof Config, OptionCheck> = {
   schemas: mustBe("a schema provider, such as mapProvider(…)", hasMember("schemaFor")),
   cipher: mustBe("a cipher, such as new AesGcmCipher(key)", hasMember("decrypt")),
   bypass: mustBe("an object with 'keys'", hasMember("keys")),
+  outbox: mustBe("an outbox store, such as postgresStore(pool)", hasMember("save")),
   plugins: mustBe("a list of plugins", Array.isArray),
 };
 

@@ -144,6 +144,22 @@ export class Session {
     return queues === undefined ? {} : { queues };
   }
 
+  /**
+   * Returns the config's outbox store, if any.
+   *
+   * @throws {UsageError} if the store belongs with a broker other than the one in use.
+   */
+  async outbox(): Promise<Config["outbox"]> {
+    const { outbox, url, transport } = await this.config();
+    if (outbox === undefined) return undefined;
+    const inUse = (await this.unconnectedClient()).transport;
+    if (await this.#isBrokerInUse(url ?? transport ?? this.io.env["BQ_URL"], inUse)) return outbox;
+    throw new UsageError(
+      "Cannot use the config's outbox: it belongs with a different broker URL than the one this " +
+        "command uses. Pass --config with this broker's config.",
+    );
+  }
+
   /** Reads a line from standard input, with its line break. Returns `""` on Ctrl-C or Ctrl-D. */
   async readLine(): Promise<string> {
     const chunks = this.#stdinChunks ??= this.io.stdin[Symbol.asyncIterator]();

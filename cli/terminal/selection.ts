@@ -19,11 +19,11 @@ export const SINGLE_QUOTES =
  * Creates the `--where` option. If it is repeated, all filters must match, because keeping only the
  * last would make a command change more messages than intended.
  */
-export function whereOption(): Option<"-w, --where <filter>", undefined, undefined, string> {
-  return new Option(
-    "-w, --where <filter>",
-    `a filter, such as ${shellWord("urn:orders:* data.shop:7 error~timeout age>1h")}`,
-  ).argParser((text, previousFilter: string | undefined) => {
+export function whereOption(
+  help: string = `a filter, such as ${shellWord("urn:orders:* data.shop:7 error~timeout age>1h")}`,
+): Option<"-w, --where <filter>", undefined, undefined, string> {
+  const option = new Option("-w, --where <filter>", help);
+  return option.argParser((text, previousFilter: string | undefined) => {
     checkFilter(text);
     return previousFilter === undefined ? text : `${previousFilter} ${text}`;
   });

@@ -1,0 +1,74 @@
+/**
+ * The command `erase`, which removes one customer's data from the queues, the outbox and the
+ * _companion_, the store in which workers keep timers and jobs.
+ *
+ * Like every change, it shows a plan and asks for confirmation. Unlike the others, it is applied
+ * even if the plan is empty, because only the erasure's last search shows that nothing is left.
+ *
+ * @module
+ */
+
+import { type ErasurePlan, type ErasureReport, planErase } from "@bq/core/operations";
+import type { CommandUnknownOpts } from "@commander-js/extra-typings";
+import type { Session } from "../setup/session.ts";
+import { confirm, confirmBrowse } from "../steps/consent.ts";
+import { reportDryRun, reportErasure, showErasurePlan } from "../steps/erasure_output.ts";
+import { withProgress } from "../steps/progress.ts";
+import { checkCanAsk, dryRunOption, yesOption } from "../steps/writer.ts";
+import { examples } from "../terminal/arguments.ts";
+import { receiveOption, whereOption } from "../terminal/selection.ts";
+import { shellWord } from "../text/shell.ts";
+
+/** Registers `erase`. */
+export function addErase(program: CommandUnknownOpts, session: Session): void {
+  const filterHelp = `the customer's exact id, such as ${shellWord("data.customer:4711")}`;
+  program.command("erase")
+    .description("remove one customer's messages, timers, schedules, jobs and outbox rows")
+    .argument("[queues...]", "default: the config's queues, or all that the broker lists")
+    .addOption(whereOption(filterHelp).makeOptionMandatory())
+    .addOption(dryRunOption())
+    .addOption(yesOption())
+    .addOption(receiveOption())
+    .addHelpText(
+      "after",
+      examples(
+        "bq erase --where 'data.customer:4711'",
+        "bq erase mail exports --where 'data.customer:4711' --dry-run",
+      ),
+    )
+    .action(async (names, options) => {
+      checkCanAsk(session, options);
+      const { where, yes, dryRun } = options;
+      const { signal } = session.io;
+      const outbox = await session.outbox();
+      const { queues } = await session.queues(names);
+      // The companion is never guessed, because a wrong one is empty and would look erased.
+      const bq = await session.client();
+      await confirmBrowse(session, bq, options.receive ?? yes);
+      const plan = await withProgress(session, (showProgress) =>
+        planErase(bq, {
+          where,
+          queues,
+          outbox,
+          signal,
+          onProgress: ({ examined }) => showProgress(examined),
+        }));
+      signal.throwIfAborted();
+
+      const proposal = { plan, where, queues, dryRun: dryRun ?? false, asks: !yes && !dryRun };
+      showErasurePlan(session, bq, proposal);
+      if (dryRun) return reportDryRun(session, proposal);
+      if (!yes) await confirm(session, "Erase this customer's data permanently?");
+      reportErasure(session, proposal, await applyWithProgress(session, plan));
+    });
+}
+
+function applyWithProgress(session: Session, plan: ErasurePlan): Promise<ErasureReport> {
+  return withProgress(session, (showProgress) =>
+    plan.apply({
+      signal: session.io.signal,
+      // A bar would stand still during the searches before and after the removals.
+      onProgress: ({ done, examined }) =>
+        done > 0 && done < plan.count ? showProgress(done, plan.count) : showProgress(examined),
+    }));
+}

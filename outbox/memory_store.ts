@@ -7,13 +7,14 @@
  */
 
 import { orderingUnitOf } from "./rows.ts";
-import type { OutboxDetails, OutboxRecord, OutboxStore, RowOfKey } from "./store.ts";
+import type { ListedRow, OutboxDetails, OutboxRecord, OutboxStore, RowOfKey } from "./store.ts";
 
 interface Row {
   readonly id: string;
-  readonly body: string;
+  /** Undefined once the row is deleted. The row itself stays, so that its id is not used again. */
+  body: string | undefined;
   readonly queue: string;
-  readonly details: OutboxDetails;
+  details: OutboxDetails;
   attempts: number;
   error: string;
   /** The next row with the same queue and key. */
@@ -69,7 +70,7 @@ export class InMemoryOutboxStore implements OutboxStore {
     const rows = options.firstOfKey ? this.#unblockedRows : this.#pendingRows;
     for (const { id, body, queue, attempts, details } of rows) {
       if (records.length >= limit) break;
-      records.push({ id, body, queue, attempts, ...details });
+      records.push({ id, body: body!, queue, attempts, ...details });
     }
     return Promise.resolve(records);
   }
@@ -119,6 +120,23 @@ export class InMemoryOutboxStore implements OutboxStore {
       row.queue === queue && row.details.key === key
     );
     return Promise.resolve(rows.map(({ details, error }) => ({ ...details, lastError: error })));
+  }
+
+  /** @internal */
+  allRows(): Iterable<readonly ListedRow[]> {
+    const rows = [...this.#rowsById.values()].flatMap(({ id, body, queue, attempts, details }) =>
+      body === undefined ? [] : [{ id, body, queue, attempts, ...details, isClaimed: false }]
+    );
+    return [rows];
+  }
+
+  /** @internal */
+  async deleteUnclaimed(ids: readonly string[]): Promise<number> {
+    const rows = ids.flatMap((id) => this.#rowsById.get(id) ?? [])
+      .filter(({ body }) => body !== undefined);
+    await this.markPublished(ids);
+    for (const row of rows) Object.assign(row, { body: undefined, details: {}, error: "" });
+    return rows.length;
   }
 
   /** Returns the number of pending rows. */

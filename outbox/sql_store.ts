@@ -36,6 +36,7 @@ import {
   withNotify,
   WRITTEN_COLUMNS,
 } from "./insert.ts";
+import { deleteUnclaimedRows, listRows } from "./erasing.ts";
 import { RecentClaims } from "./recent_claims.ts";
 import { mayBeSynchronous, Reservation } from "./reservation.ts";
 import { migrate, type OutboxTableOptions, resolveTableName, type TableName } from "./schema.ts";
@@ -52,6 +53,7 @@ import { announceWrite, WAKE_INTERVAL_MS } from "./waker.ts";
 import { Sweep, totalBodyBytes } from "./sweep.ts";
 import type {
   LeasingOutboxStore,
+  ListedRow,
   OutboxBacklog,
   OutboxClaim,
   OutboxDetails,
@@ -304,6 +306,19 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   /** @internal */
   async rowsOfKey(queue: string, key: string): Promise<readonly RowOfKey[]> {
     return await this.#claims.rowsOfKey(queue, key);
+  }
+
+  /** @internal */
+  allRows(): AsyncIterable<readonly ListedRow[]> {
+    return listRows(this.#db, this.#tableName.quoted);
+  }
+
+  /** @internal */
+  async deleteUnclaimed(ids: readonly string[]): Promise<number> {
+    const count = await deleteUnclaimedRows(this.#db, this.#tableName.quoted, ids);
+    // A deleted row may have blocked later rows with its key.
+    this.#sweep.rewind();
+    return count;
   }
 
   /**

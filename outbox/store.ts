@@ -99,7 +99,26 @@ export interface OutboxWriterStore {
    * @internal
    */
   rowsOfKey?(queue: string, key: string): Promise<readonly RowOfKey[]>;
+  /**
+   * Yields every row in pages, including parked and published ones. An erasure needs it.
+   *
+   * @internal
+   */
+  allRows?(): AsyncIterable<readonly ListedRow[]> | Iterable<readonly ListedRow[]>;
+  /**
+   * Deletes rows in any state, except those that a relay has leased, and returns their number.
+   *
+   * @internal
+   */
+  deleteUnclaimed?(ids: readonly string[]): Promise<number>;
 }
+
+/**
+ * A row that `allRows` has found. `isClaimed` is true while a relay has leased it.
+ *
+ * @internal
+ */
+export type ListedRow = OutboxRecord & { readonly isClaimed: boolean };
 
 /**
  * A row that `rowsOfKey` has found. `lastError` is `""` if the row has not failed.

@@ -112,6 +112,8 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly spentRows?: readonly string[] | undefined;
   /** Identifies the dead letter that an operator last retried, by body digest and failure time. */
   readonly retried?: { readonly digest: string; readonly failedAtMs: number };
+  /** A digest of the filter of an unfinished `planErase`, by which a repeated run finds the job. */
+  readonly erasure?: string | undefined;
   readonly group?: Group | undefined;
   /** For a part: the id of the job that waits for it. */
   readonly parentId?: string | undefined;

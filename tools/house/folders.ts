@@ -112,7 +112,9 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
   "features/jobs": [
     "cancelling.ts",
     "ending.ts",
+    "erasing.ts",
     "groups.ts",
+    "outbox_rows.ts",
     "record_format.ts",
     "record_store.ts",
     "redriving.ts",

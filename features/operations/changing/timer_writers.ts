@@ -49,10 +49,11 @@ import {
   type Write,
 } from "../model/plan.ts";
 import { liveTicks, type Match, waitingParents } from "./timer_exceptions.ts";
+import { createRefMatcher } from "./plan_scan.ts";
 import { Review } from "./review.ts";
 import { untilAborted } from "../reading/timers.ts";
 import { findWaitingAncestors, type WaitingAncestor } from "./waiting_ancestors.ts";
-import type { DropOptions, WriterOptions } from "./writers.ts";
+import { checkRefList, type DropOptions, type WriterOptions } from "./writers.ts";
 
 /** Options that select timers. `signal` aborts the planning or the export. */
 export type TimerOptions = Pick<WriterOptions, "where" | "max" | "signal">;
@@ -76,7 +77,8 @@ const TIMER_CHECKS = { where: LOOK_CHECKS.where, max: checkMaxOption, signal: ab
  *
  * @param bq A client with a companion.
  * @param queue The queue whose timers are removed.
- * @param options Filter, maximum, and a callback that saves the removed timers.
+ * @param options Filter, maximum, refs, and a callback that saves the removed timers. With `refs`,
+ *   no other timer is removed, not even a parent's.
  * @returns A plan that changes nothing until you call its `apply`.
  * @throws {BabelQueueError} `unsupported` without a companion; `connection` while the companion is
  *   down.
@@ -84,9 +86,10 @@ const TIMER_CHECKS = { where: LOOK_CHECKS.where, max: checkMaxOption, signal: ab
 export async function planDropTimers(
   bq: BabelQueue,
   queue: string,
-  options: TimerOptions & Pick<DropOptions, "keep"> = {},
+  options: TimerOptions & Pick<DropOptions, "keep" | "refs"> = {},
 ): Promise<Plan> {
-  const { keep, ...timerOptions } = checkOptions(options, { ...TIMER_CHECKS, keep: callable });
+  const checks = { ...TIMER_CHECKS, keep: callable, refs: checkRefList };
+  const { keep, ...timerOptions } = checkOptions(options, checks);
   return await buildPlan(bq, queue, timerOptions, "drop", async (timers) => {
     await keep?.(
       timers.map((timer) => exportLine(toMessage(bq, timer), bq.transport.name)),
@@ -235,7 +238,7 @@ async function* scanTimers(
 async function buildPlan(
   bq: BabelQueue,
   queue: string,
-  { where, max = Infinity, signal }: TimerOptions,
+  { where, max = Infinity, signal, refs }: TimerOptions & Pick<DropOptions, "refs">,
   action: "drop" | "now",
   change: ChangeTimers,
   timers: AsyncIterable<ListedTimer> | readonly ListedTimer[] = scanTimers(bq, queue, signal),
@@ -250,14 +253,15 @@ async function buildPlan(
   const notes = new Set<string>();
   let examinedCount = 0;
   const exceptions = action === "now" ? waitingParents(bq, where) : liveTicks(bq);
-  const limit = Math.min(max, selection.max);
+  const limit = Math.min(max, selection.max, refs?.length ?? Infinity);
+  const claimRef = refs ? createRefMatcher(refs) : () => true;
   /** Yields the timers to change. It reads no further than the plan's limit requires. */
   async function* selectTimers(): AsyncGenerator<Match> {
     const matches: Match[] = [];
     for await (const timer of timers) {
       const message = toMessage(bq, timer);
       examinedCount++;
-      if (!selection.matches(message)) continue;
+      if (!selection.matches(message) || !claimRef(message)) continue;
       matches.push({ timer, message });
       if (matches.length < Math.min(MATCHES_PER_READ, limit - plannedHashes.size)) continue;
       yield* await exceptions.filter(matches.splice(0));
@@ -311,7 +315,7 @@ async function buildPlan(
     const mayDrop = fate === "starts" && plannedHashes.size < limit &&
       isQueueAllowed(bq, record.queue);
     const message = toMessage(bq, timer);
-    if (!mayDrop || !parentFilter.matches(message)) return false;
+    if (!mayDrop || !parentFilter.matches(message) || !claimRef(message)) return false;
     plannedHashes.add(hashTimer(timer));
     examinedCount++;
     if (sample.length < SAMPLE_SIZE) sample.push(message.toFoundMessage());

@@ -117,7 +117,7 @@ export interface EditOptions extends PlanRedriveOptions {
   readonly check?: ((urn: string, data: JsonObject) => unknown) | undefined;
 }
 
-const checkRefList: OptionCheck = (name, value) => {
+export const checkRefList: OptionCheck = (name, value) => {
   if (!Array.isArray(value)) refuseOption(name, value, "a list of refs");
   for (const ref of value) plainName(name, ref);
 };

@@ -109,7 +109,7 @@ export function compileFilter(where: Where | undefined, nowMs: number): Selectio
  * Returns the path of the term's field if its value looks encrypted. If the field is missing,
  * checks its ancestors, because an enclosing object may be encrypted as a whole.
  */
-function findEncryptedPath(
+export function findEncryptedPath(
   message: ParsedMessage,
   term: FilterTerm,
   values: readonly unknown[],

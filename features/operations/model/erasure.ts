@@ -5,6 +5,7 @@
  * @module
  */
 
+import type { OutboxWriterStore } from "../../../outbox/mod.ts";
 import type { Location } from "./location.ts";
 
 /** Options of {@linkcode planErase}. */
@@ -21,11 +22,11 @@ export interface EraseOptions {
    */
   readonly queues?: readonly string[] | undefined;
   /**
-   * The outbox store whose unsent rows are erased too, from `@bq/core/outbox`.
+   * The outbox store whose rows are erased too, from `@bq/core/outbox`.
    *
    * @default {undefined}
    */
-  readonly outbox?: object | undefined;
+  readonly outbox?: OutboxWriterStore | undefined;
   /**
    * Aborts the planning.
    *

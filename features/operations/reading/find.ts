@@ -188,10 +188,14 @@ export async function trace(
 }
 
 type Matcher = (message: { readonly id: string; readonly traceId: string }) => boolean;
-type SearchSettings = FindOptions & Pick<Look, "onUnseen" | "onUnsure">;
+
+interface SearchSettings extends FindOptions, Pick<Look, "onUnseen" | "onUnsure"> {
+  /** Called with every message that is read, whether it matches or not. */
+  readonly onMessage?: (message: ParsedMessage) => void;
+}
 
 /** Accumulates the results of one search, reading one kind of place at a time. */
-class Search {
+export class Search {
   readonly #bq: BabelQueue;
   readonly #queues: Queues;
   readonly #isMatch: Matcher;
@@ -350,6 +354,7 @@ class Search {
 
   #examine(message: ParsedMessage): void {
     this.#options.signal?.throwIfAborted();
+    this.#options.onMessage?.(message);
     if (this.#isMatch(message) && isAccessible(this.#bq, message)) {
       this.#messages.push(message.toFoundMessage());
     }

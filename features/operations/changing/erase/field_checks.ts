@@ -1,0 +1,118 @@
+/**
+ * Notices when an erasure's filter cannot see the customer's id, so that a mistyped or encrypted
+ * field does not look like a customer without data.
+ *
+ * @module
+ */
+
+import { decodeUtf8Lossy } from "../../../../core/text.ts";
+import type { Condition } from "../../filter/term.ts";
+import type { ErasureGap } from "../../model/erasure.ts";
+import type { ParsedMessage } from "../../model/message.ts";
+import { type Customer, fieldNameOf, type FieldReading, isPlainValue } from "./customer.ts";
+import { limitGaps, queueGap } from "./gaps.ts";
+
+/** The checks of one erasure. A field that an earlier search has seen stays known to exist. */
+export class FieldChecks {
+  readonly #customer: Customer;
+  readonly #unseenFields: Set<Condition>;
+  /** The gaps that single messages have caused in the current search, by place and text. */
+  readonly #messageGaps: Map<string, ErasureGap> = new Map();
+  #hasSeenData = false;
+  #hasSeenUrn = false;
+  #hasSeenCustomer = false;
+  #hasSeenTag = false;
+
+  constructor(customer: Customer) {
+    this.#customer = customer;
+    this.#unseenFields = new Set(customer.fields);
+  }
+
+  startSearch(): void {
+    this.#messageGaps.clear();
+  }
+
+  /** Notes that an earlier run has found a job with this filter, which proves the filter right. */
+  noteTag(): void {
+    this.#hasSeenTag = true;
+  }
+
+  note(message: ParsedMessage, readings: readonly FieldReading[]): void {
+    const { data } = message;
+    if (data === null) return this.#checkUnreadable(message);
+    this.#hasSeenData ||= Object.keys(data).length > 0;
+    for (const { condition, hasId, hasOtherId, encryptedPath } of readings) {
+      if (hasId || hasOtherId || encryptedPath !== undefined) this.#unseenFields.delete(condition);
+    }
+    const unmatched = readings.filter(({ hasId }) => !hasId);
+    this.#hasSeenCustomer ||= unmatched.length === 0;
+    if (!this.#customer.hasUrnOf(message)) return;
+    this.#hasSeenUrn = true;
+    if (unmatched.length === 0 || unmatched.some(({ hasOtherId }) => hasOtherId)) return;
+    const encryptedPath = unmatched.find(({ encryptedPath }) => encryptedPath)?.encryptedPath;
+    if (encryptedPath !== undefined) {
+      const text = `data.${encryptedPath} looks encrypted, and a filter sees only its ciphertext`;
+      return this.#add(queueGap(message.queue, "wrongField", text, "Erase by an unencrypted id."));
+    }
+    const paths = unmatched.map(({ condition }) => findRelatedPath(data, condition));
+    if (paths.includes(undefined)) return;
+    const text = `some messages have the id in ${paths.join(" and ")} instead`;
+    this.#add(queueGap(message.queue, "wrongField", text, "Erase by that field too."));
+  }
+
+  gaps(): ErasureGap[] {
+    const texts = [...this.#hasSeenData ? this.#unseenFields : []].map(({ term }) =>
+      `no message has a plain value in ${fieldNameOf(term)}`
+    );
+    if (this.#hasSeenCustomer && !this.#hasSeenUrn) {
+      texts.push("the customer has messages, but no message has that URN");
+    }
+    const filterGaps = (this.#hasSeenTag ? [] : texts).map((text): ErasureGap => ({
+      place: "the filter",
+      queue: null,
+      reason: "wrongField",
+      text,
+      nextStep: "Compare the filter with a message from 'bq peek'.",
+    }));
+    return [...filterGaps, ...limitGaps([...this.#messageGaps.values()])];
+  }
+
+  /** A filter cannot match a body that is invalid or too large, so look at its text. */
+  #checkUnreadable({ queue, stored }: ParsedMessage): void {
+    const body = decodeUtf8Lossy(stored.body);
+    const mayBeCustomers = this.#customer.fields.every(({ term: { path, values } }) =>
+      body.includes(path.at(-1)!) && values.some((id) => body.includes(id))
+    );
+    if (!mayBeCustomers) return;
+    const text = "some messages cannot be read, but contain the field's name and the id";
+    const nextStep = "Check them with 'bq peek', and remove them with 'bq dlq drop'.";
+    this.#add(queueGap(queue, "hidden", text, nextStep));
+  }
+
+  #add(gap: ErasureGap): void {
+    this.#messageGaps.set(`${gap.place} ${gap.text}`, gap);
+  }
+}
+
+/** Finds the id in a field with a similar name, such as `order.customer_id` for `customer`. */
+function findRelatedPath(data: unknown, { term, test }: Condition): string | undefined {
+  const stems = term.path.map((name) => simplify(name).replace(/(?:uuid|id)?s?$/, ""));
+  const stem = stems.findLast((name) => /\D/.test(name)) ?? simplify(term.path.at(-1)!);
+  const search = (value: unknown, path: string): string | undefined => {
+    if (typeof value !== "object" || value === null) {
+      const isRelated = isPlainValue(value) && test(value) &&
+        simplify(path.slice("data".length)).includes(stem);
+      return isRelated ? path : undefined;
+    }
+    for (const [name, member] of Object.entries(value)) {
+      const found = search(member, Array.isArray(value) ? path : `${path}.${name}`);
+      if (found !== undefined) return found;
+    }
+    return undefined;
+  };
+  return search(data, "data");
+}
+
+function simplify(name: string): string {
+  return name.toLowerCase().replace(/[_\-\s]/g, "");
+}

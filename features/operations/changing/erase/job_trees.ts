@@ -1,0 +1,165 @@
+/**
+ * Finds the customer's jobs. A job is the customer's if its message matches the filter, or if its
+ * record has the erasure's tag. The topmost such job and its parts, at every depth, form a _tree_.
+ * Only summaries are kept, because a result can be large.
+ *
+ * @module
+ */
+
+import { isPartOf, partIdsOf } from "../../../jobs/groups.ts";
+import { isFinal, type JobRecord } from "../../../jobs/record_format.ts";
+import type { Records } from "../../../jobs/record_store.ts";
+import { hasOtherUrn, isForeignTo } from "../../../jobs/split_messages.ts";
+import { readRecords } from "../jobs.ts";
+import type { Erasure } from "./context.ts";
+import type { Sighting } from "./message_search.ts";
+import { hasHandlerData } from "./record_scan.ts";
+
+export interface Job extends Pick<JobRecord, "state" | "updatedAtMs" | "parentId" | "timerId"> {
+  readonly id: string;
+  readonly queue: string | null;
+  readonly group: { readonly seed: string; readonly total: number } | undefined;
+  readonly isTagged: boolean;
+  /** True if the job could still run, or its record has a handler's data. */
+  readonly needsErasing: boolean;
+  /** True if the job is cancelled, but its record does not say that its message is gone. */
+  readonly awaitsDrop: boolean;
+}
+
+export interface Tree {
+  readonly top: Job;
+  readonly parts: readonly Job[];
+  /** The parent of `top`, if it is not the customer's and may still read the result of `top`. */
+  readonly neededBy: string | undefined;
+}
+
+/** The customer's jobs, by the id of each job and part. */
+export class JobTrees {
+  readonly #erasure: Erasure;
+  readonly #records: Records;
+  readonly #treesByJobId: Map<string, Tree> = new Map();
+
+  constructor(erasure: Erasure, records: Records) {
+    this.#erasure = erasure;
+    this.#records = records;
+  }
+
+  has(id: string): boolean {
+    return this.#treesByJobId.has(id);
+  }
+
+  get(id: string): Tree | undefined {
+    return this.#treesByJobId.get(id);
+  }
+
+  list(): Tree[] {
+    return [...new Set(this.#treesByJobId.values())].filter((tree) =>
+      this.get(tree.top.id) === tree
+    );
+  }
+
+  /** Adds the jobs of the customer's messages. An outbox row has not started its job yet. */
+  async addJobsOf(sightings: readonly Sighting[]): Promise<void> {
+    const messagesById = Map.groupBy(
+      sightings.filter(({ owner, kind }) => owner === "customer" && kind !== "outboxRows"),
+      ({ id }) => id,
+    );
+    await this.#add(
+      await this.#read(
+        [...messagesById.keys()],
+        (id, record) => messagesById.get(id)!.some((message) => isMessageOf(record, message)),
+      ),
+    );
+  }
+
+  async addTagged(ids: readonly string[]): Promise<void> {
+    const { tag } = this.#erasure.customer;
+    const newIds = ids.filter((id) => !this.has(id));
+    await this.#add(await this.#read(newIds, (_, { erasure }) => erasure === tag));
+  }
+
+  async #add(jobs: ReadonlyMap<string, Job>): Promise<void> {
+    const partsByParent = await this.#readDescendants(jobs);
+    const partIds = new Set([...partsByParent.values()].flat().map(({ id }) => id));
+    const tops = [...jobs.values()].filter(({ id }) => !partIds.has(id));
+    const neededIds = await this.#findNeeded(tops);
+    for (const top of tops) {
+      const members = [top];
+      // The loop also visits the parts that it appends.
+      for (const { id } of members) {
+        for (const part of partsByParent.get(id) ?? []) members.push(part);
+      }
+      const neededBy = neededIds.has(top.id) ? top.parentId : undefined;
+      const tree = { top, parts: members.slice(1), neededBy };
+      for (const { id } of members) this.#treesByJobId.set(id, tree);
+    }
+  }
+
+  async #readDescendants(jobs: ReadonlyMap<string, Job>): Promise<Map<string, Job[]>> {
+    const partsByParent = new Map<string, Job[]>();
+    for (let level = [...jobs.values()]; level.length > 0;) {
+      const parents = level.filter(({ id, group }) => group && !partsByParent.has(id));
+      const parts = await this.#read(parents.flatMap(({ group }) => partIdsOf(group!)));
+      for (const { id, group } of parents) {
+        partsByParent.set(id, partIdsOf(group!).flatMap((partId) => parts.get(partId) ?? []));
+      }
+      level = [...parts.values()];
+    }
+    return partsByParent;
+  }
+
+  /** Returns the ids of the jobs whose parent has yet to run, or has failed and can be retried. */
+  async #findNeeded(jobs: readonly Job[]): Promise<Set<string>> {
+    const parts = jobs.filter(({ parentId }) => parentId !== undefined);
+    const partsByParent = Map.groupBy(parts, ({ parentId }) => parentId!);
+    const neededIds = new Set<string>();
+    const { signal } = this.#erasure.tracker;
+    for await (
+      const [id, parent] of readRecords(this.#records, [...partsByParent.keys()], signal)
+    ) {
+      if (parent.state === "done") continue;
+      for (const part of partsByParent.get(id)!) {
+        if (isPartOf(part.id, parent)) neededIds.add(part.id);
+      }
+    }
+    return neededIds;
+  }
+
+  async #read(
+    ids: readonly string[],
+    isWanted: (id: string, record: JobRecord) => boolean = () => true,
+  ): Promise<Map<string, Job>> {
+    const { customer, tracker } = this.#erasure;
+    const jobs = new Map<string, Job>();
+    for await (const [id, record] of readRecords(this.#records, ids, tracker.signal)) {
+      tracker.noteExamined("the job records");
+      if (isWanted(id, record)) jobs.set(id, summarize(id, record, customer.tag));
+    }
+    return jobs;
+  }
+}
+
+/** Returns false if the record may belong to an earlier or a later job with the message's id. */
+function isMessageOf(record: JobRecord, message: Sighting): boolean {
+  const { state, group, updatedAtMs } = record;
+  if (isForeignTo(record, message) || hasOtherUrn(record, message)) return false;
+  if (group && message.seed !== undefined && message.seed !== group.seed) return false;
+  if (message.kind === "deadLetters") return state === "failed" || state === "cancelled";
+  return !isFinal(state) || updatedAtMs >= (message.createdAtMs ?? 0);
+}
+
+function summarize(id: string, record: JobRecord, tag: string): Job {
+  const { state, updatedAtMs, parentId, timerId, queue = null, group, isDropped } = record;
+  return {
+    id,
+    state,
+    updatedAtMs,
+    parentId,
+    timerId,
+    queue,
+    group: group && { seed: group.seed, total: group.total },
+    isTagged: record.erasure === tag,
+    needsErasing: (state !== "done" && state !== "cancelled") || hasHandlerData(record),
+    awaitsDrop: state === "cancelled" && !isDropped,
+  };
+}

@@ -1,0 +1,165 @@
+/**
+ * Searches the outbox, the timers, the queues and the dead letters for an erasure. It keeps a small
+ * _sighting_ of each wanted message, without the body, and never receives from a work queue.
+ *
+ * @module
+ */
+
+import { encodeUtf8 } from "../../../../core/text.ts";
+import { JOB_ROW_QUEUE } from "../../../../internal/util/job_row_queue.ts";
+import { companionAdmin } from "../../../companion/admin.ts";
+import { isLineCursor } from "../../../companion/fair/line_reader.ts";
+import { createScheduleFinder, timerPages } from "../../../companion/timer_changes.ts";
+import { versionOf } from "../../../companion/timers/versions.ts";
+import { jobRowIn } from "../../../jobs/outbox_rows.ts";
+import { seedOf } from "../../../jobs/split_messages.ts";
+import type { ErasureGap, ErasureKind } from "../../model/erasure.ts";
+import { ParsedMessage } from "../../model/message.ts";
+import { isDeadLetterQueue } from "../../reading/backlog.ts";
+import { Search } from "../../reading/find.ts";
+import { resolveQueues } from "../../reading/queues.ts";
+import { isLog, mayDropFrom, searchGapsOf, workQueueGaps } from "./broker_limits.ts";
+import type { Erasure } from "./context.ts";
+import type { Owner } from "./customer.ts";
+
+export interface Sighting {
+  readonly kind: Exclude<ErasureKind, "jobs" | "parts">;
+  readonly queue: string;
+  /** What removes it: the row's id, the schedule's name, or else the message's ref. */
+  readonly handle: string;
+  /** `held` by a worker or relay, `delayed` by the broker, or `fixed` where nothing may be dropped. */
+  readonly status: "removable" | "held" | "delayed" | "fixed";
+  /** True for a message in a fair queue's backlog, which is in the companion. */
+  readonly isInBacklog?: boolean;
+  /** The id of a timer in the companion's store. */
+  readonly timerId?: string;
+  readonly owner: Owner;
+  readonly id: string;
+  readonly urn: string;
+  readonly seed: string | undefined;
+  readonly messageVersion: string;
+  readonly createdAtMs: number | null;
+  readonly failedAtMs: number | null;
+}
+
+type Position = Pick<Sighting, "kind" | "handle" | "status" | "isInBacklog" | "timerId">;
+
+/** One search. Without `jobIds` it finds what matches the filter, and with them, those messages. */
+export class MessageSearch {
+  readonly sightings: Sighting[] = [];
+  readonly gaps: ErasureGap[] = [];
+  readonly #erasure: Erasure;
+  readonly #queues: readonly string[] | undefined;
+  readonly #jobIds: Pick<ReadonlySet<string>, "has"> | undefined;
+  readonly #seenTimerIds: Set<string> = new Set();
+
+  constructor(
+    erasure: Erasure,
+    queues: readonly string[] | undefined,
+    jobIds?: Pick<ReadonlySet<string>, "has">,
+  ) {
+    this.#erasure = erasure;
+    this.#queues = queues;
+    this.#jobIds = jobIds;
+  }
+
+  /** Follows the order in which a message moves. A failed attempt makes it a timer again. */
+  async run(): Promise<this> {
+    if (this.#jobIds === undefined) await this.#searchOutbox();
+    await this.#searchTimers();
+    await this.#searchBroker();
+    await this.#searchTimers();
+    return this;
+  }
+
+  async #searchOutbox(): Promise<void> {
+    const { bq, outbox, tracker } = this.#erasure;
+    for await (const page of outbox?.allRows?.() ?? []) {
+      for (const row of page) {
+        tracker.noteExamined("the outbox");
+        const isJobRow = row.queue === JOB_ROW_QUEUE && row.body.startsWith("[");
+        const queue = (isJobRow ? jobRowIn(row.headers)?.queue : undefined) ?? row.queue;
+        if (this.#queues?.includes(queue) === false) continue;
+        const body = encodeUtf8(isJobRow ? row.body.slice(1, -1) : row.body);
+        const message = new ParsedMessage(queue, { body, headers: {} }, bq.internals.limits);
+        const status = row.isClaimed ? "held" : "removable";
+        this.#examine(message, () => ({ kind: "outboxRows", handle: row.id, status }));
+      }
+    }
+  }
+
+  async #searchTimers(): Promise<void> {
+    const { bq, records, tracker } = this.#erasure;
+    if (records === undefined) return;
+    const scheduleOf = await createScheduleFinder(records.link);
+    for (const queue of new Set(this.#queues ?? await (await companionAdmin(bq)).queues())) {
+      for await (const page of timerPages(records.link, queue, () => true)) {
+        for (const timer of page) {
+          tracker.noteExamined(`the timers of '${queue}'`);
+          const timerId = timer.record.id;
+          if (this.#seenTimerIds.has(timerId)) continue;
+          const message = new ParsedMessage(queue, timer, bq.internals.limits);
+          this.#examine(message, () => {
+            this.#seenTimerIds.add(timerId);
+            const name = scheduleOf(timer);
+            const kind = name === undefined ? "timers" : "schedules";
+            return { kind, handle: name ?? message.ref, status: "removable", timerId };
+          });
+        }
+      }
+    }
+  }
+
+  async #searchBroker(): Promise<void> {
+    const { bq, tracker } = this.#erasure;
+    const { signal } = tracker;
+    const queues = await resolveQueues(bq, this.#queues, signal);
+    const search = new Search(bq, queues, () => false, {
+      queues: this.#queues,
+      signal,
+      receive: isLog(bq) ? false : "deadLetters",
+      onMessage: (message) => {
+        tracker.noteExamined(`queue '${message.queue}'`);
+        this.#examine(message, () => this.#positionOnQueue(message));
+      },
+    });
+    await search.queues("queue");
+    for (const { queue } of queues.pairs) this.gaps.push(...await workQueueGaps(bq, queue, signal));
+    await search.queues("deadLetters");
+    this.gaps.push(...searchGapsOf(bq, search.result().gaps));
+  }
+
+  #positionOnQueue({ queue, ref: handle, state, stored }: ParsedMessage): Position {
+    const { bq } = this.#erasure;
+    const kind = isDeadLetterQueue(bq, queue) ? "deadLetters" : "messages";
+    if (isLineCursor(stored.cursor)) {
+      return { kind, handle, status: "removable", isInBacklog: true };
+    }
+    if (!mayDropFrom(bq, queue)) return { kind, handle, status: "fixed" };
+    const status = ({ ready: "removable", inFlight: "held", delayed: "delayed" } as const)[state];
+    return { kind, handle, status };
+  }
+
+  #examine(message: ParsedMessage, locate: () => Position): void {
+    const { customer, fieldChecks } = this.#erasure;
+    const { id, queue, stored: { body } } = message;
+    if (this.#jobIds?.has(id) === false) return;
+    const readings = customer.readFields(message);
+    const owner = customer.ownerOf(message, readings);
+    if (this.#jobIds === undefined) {
+      fieldChecks.note(message, readings);
+      if (owner !== "customer" && owner !== "shared") return;
+    }
+    this.sightings.push({
+      queue,
+      owner,
+      id,
+      urn: message.urn,
+      seed: seedOf(body),
+      messageVersion: versionOf(body),
+      createdAtMs: message.createdAtMs,
+      failedAtMs: message.deadLetter?.failedAtMs ?? null,
+      ...locate(),
+    });
+  }
+}

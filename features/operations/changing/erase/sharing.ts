@@ -1,0 +1,64 @@
+/**
+ * Decides what an erasure does with a _tree_ (a job and its parts), given all the messages that
+ * have the ids of those jobs. A tree that another customer has a stake in is left, and named.
+ *
+ * @module
+ */
+
+import type { ErasureGap } from "../../model/erasure.ts";
+import { jobGap } from "./gaps.ts";
+import type { Tree } from "./job_trees.ts";
+import type { Sighting } from "./message_search.ts";
+
+export interface Verdict {
+  readonly erasesRecords: boolean;
+  /** The messages that belong to the customer alone. */
+  readonly messages: readonly Sighting[];
+  readonly gap?: ErasureGap;
+}
+
+export function judgeTree({ top, neededBy }: Tree, messages: readonly Sighting[]): Verdict {
+  const leave = (text: string, nextStep: string): Verdict => (
+    { erasesRecords: false, messages: [], gap: jobGap(top, "shared", text, nextStep) }
+  );
+  const eraseAfter = (id: string): string =>
+    `Erase again once job '${id}' is done, or after 'bq jobs cancel ${id}'.`;
+  // A part's id is never reused, so only the top can have messages of another job.
+  const { own = [], rivals = [] } = Object.groupBy(
+    messages.filter(({ id }) => id === top.id),
+    ({ owner }) => owner === "customer" ? "own" : "rivals",
+  );
+  const liveRival = rivals.find(isLive);
+  if (liveRival !== undefined && own.some(isLive)) {
+    const text = `a message on '${liveRival.queue}' has the same id, and is not the customer's`;
+    return leave(text, "Erase again once that message has been handled.");
+  }
+  const hasLaterFailure = !own.some(isLive) && !top.isTagged &&
+    rivals.some((rival) =>
+      own.every(({ failedAtMs }) => (rival.failedAtMs ?? 0) >= (failedAtMs ?? 0))
+    );
+  if (liveRival !== undefined || hasLaterFailure) {
+    return { erasesRecords: false, messages: messages.filter(({ owner }) => owner === "customer") };
+  }
+  if (neededBy !== undefined) {
+    const text = `it is a part of job '${neededBy}', which is not known to be the customer's`;
+    return leave(text, eraseAfter(neededBy));
+  }
+  const { ownParts = [], foreignParts = [] } = Object.groupBy(
+    messages.filter(({ id }) => id !== top.id),
+    ({ owner }) => owner === "customer" || owner === "unknown" ? "ownParts" : "foreignParts",
+  );
+  // Cancelling the top has cancelled its parts too, so none of them loses its run.
+  if (foreignParts.length > 0 && top.state !== "cancelled") {
+    const text = `its part '${foreignParts[0]!.id}' belongs to another customer`;
+    const nextStep = top.state === "failed"
+      ? "Retry the job, or drop that part's message, and erase again."
+      : eraseAfter(top.id);
+    return leave(text, nextStep);
+  }
+  return { erasesRecords: true, messages: [...own, ...ownParts] };
+}
+
+function isLive({ kind }: Sighting): boolean {
+  return kind !== "deadLetters";
+}

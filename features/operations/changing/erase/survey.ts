@@ -1,0 +1,155 @@
+/**
+ * The reading half of an erasure's pass. It finds the customer's messages and jobs, and sorts them
+ * into what can be removed, what may be removable soon, and what stays. It changes nothing.
+ *
+ * @module
+ */
+
+import { readWorkerRows } from "../../../companion/workers/reports.ts";
+import type { Records } from "../../../jobs/record_store.ts";
+import type { ErasureGap } from "../../model/erasure.ts";
+import { workersIn } from "../../reading/workers.ts";
+import { Counts, type Erasure } from "./context.ts";
+import { jobGap, limitGaps, NO_COMPANION, UNSEARCHABLE_OUTBOX } from "./gaps.ts";
+import { type Job, JobTrees, type Tree } from "./job_trees.ts";
+import { leftMessageGaps } from "./left_messages.ts";
+import { MessageSearch, type Sighting } from "./message_search.ts";
+import { type RecordScan, scanRecords } from "./record_scan.ts";
+import { judgeTree } from "./sharing.ts";
+
+export interface Survey {
+  /** The customer's messages that can be removed now. */
+  readonly messages: readonly Sighting[];
+  /** The jobs that are the customer's alone, including those that are already erased. */
+  readonly trees: readonly Tree[];
+  /** Cancelled jobs that wait for the drop of a message which is nowhere to be seen. */
+  readonly orphans: readonly Job[];
+  /** True if a worker or a relay holds something that it should release soon. */
+  readonly isWaiting: boolean;
+  /** True if workers are running, so that a message may have moved past the search. */
+  readonly hasWorkers: boolean;
+  readonly gaps: readonly ErasureGap[];
+  readonly completeAtMs: number | null;
+}
+
+type JobFindings = Omit<Survey, "isWaiting">;
+
+/** Finished jobs are left to expire. That is a gap only if it takes longer than this. */
+const MAX_EXPIRY_MS = 30 * 86_400_000;
+
+export async function survey(erasure: Erasure): Promise<Survey> {
+  const { fieldChecks, queues, outbox, records } = erasure;
+  fieldChecks.startSearch();
+  const search = await new MessageSearch(erasure, queues).run();
+  const found = records ? await surveyJobs(erasure, records, search) : {
+    messages: search.sightings,
+    trees: [],
+    orphans: [],
+    hasWorkers: false,
+    gaps: [...search.gaps, NO_COMPANION],
+    completeAtMs: null,
+  };
+  const { removable = [], left = [] } = Object.groupBy(
+    found.messages,
+    ({ status, owner }) => status === "removable" && owner !== "shared" ? "removable" : "left",
+  );
+  return {
+    ...found,
+    messages: removable,
+    isWaiting: found.orphans.length > 0 ||
+      left.some(({ status, owner }) => status === "held" && owner !== "shared"),
+    gaps: [
+      ...fieldChecks.gaps(),
+      ...outbox && !outbox.allRows ? [UNSEARCHABLE_OUTBOX] : [],
+      ...leftMessageGaps(erasure.bq, left),
+      ...found.gaps,
+    ],
+  };
+}
+
+/** Counts what the survey has found to remove. */
+export function countsOf({ messages, trees }: Survey): Counts {
+  const counts = new Counts();
+  for (const { kind, queue } of messages) counts.add(kind, queue);
+  for (const { top, parts } of trees) {
+    for (const job of [top, ...parts]) {
+      if (job.needsErasing) counts.add(job === top ? "jobs" : "parts", job.queue);
+    }
+  }
+  return counts;
+}
+
+/** Adds the customer's jobs, and the messages of their parts, to the result of a search. */
+async function surveyJobs(
+  erasure: Erasure,
+  records: Records,
+  search: MessageSearch,
+): Promise<JobFindings> {
+  const jobs = new JobTrees(erasure, records);
+  await jobs.addJobsOf(search.sightings);
+  const { taggedIds, lastToExpire } = await scanRecords(erasure, records, jobs);
+  if (taggedIds.length > 0) erasure.fieldChecks.noteTag();
+  await jobs.addTagged(taggedIds);
+  const allTrees = jobs.list();
+  const jobSearch = allTrees.length === 0
+    ? search
+    : await new MessageSearch(erasure, withQueuesOf(allTrees, erasure.queues), jobs).run();
+  const seenIds = new Set(jobSearch.sightings.map(({ id }) => id));
+  const messagesByTree = Map.groupBy(
+    jobSearch === search ? search.sightings : [
+      ...search.sightings.filter(({ kind, id }) => kind === "outboxRows" || !seenIds.has(id)),
+      ...jobSearch.sightings,
+    ],
+    ({ kind, id }) => kind === "outboxRows" ? undefined : jobs.get(id),
+  );
+  const verdicts = allTrees.map((tree) => judgeTree(tree, messagesByTree.get(tree) ?? []));
+  const trees = allTrees.filter((_, index) => verdicts[index]!.erasesRecords);
+  const workers = workersIn(await readWorkerRows(records.link, records.now()));
+  const runningIds = new Set(workers.flatMap(({ running }) => running.map((run) => run.messageId)));
+  const { running = [], orphans = [] } = Object.groupBy(
+    trees.flatMap(({ top, parts }) => [top, ...parts]).filter(({ id, queue, awaitsDrop }) =>
+      awaitsDrop && !seenIds.has(id) && jobSearch.gaps.every((gap) => gap.queue !== queue)
+    ),
+    ({ id }) => runningIds.has(id) ? "running" : "orphans",
+  );
+  const runningGaps = running.map((job) =>
+    jobGap(job, "held", "its handler is still running", "Erase again once it has returned.")
+  );
+  return {
+    messages: [
+      ...messagesByTree.get(undefined) ?? [],
+      ...verdicts.flatMap(({ messages }) => messages),
+    ],
+    trees,
+    orphans,
+    hasWorkers: workers.length > 0,
+    gaps: [
+      ...jobSearch.gaps,
+      ...limitGaps([...verdicts.flatMap(({ gap }) => gap ?? []), ...runningGaps]),
+      ...expiryGaps(lastToExpire, records.now()),
+    ],
+    completeAtMs: lastToExpire?.dueAtMs ?? null,
+  };
+}
+
+/** The parts of the customer's jobs are erased even on queues that the caller has not named. */
+function withQueuesOf(
+  trees: readonly Tree[],
+  queues: readonly string[] | undefined,
+): string[] | undefined {
+  if (queues === undefined) return undefined;
+  const jobs = trees.flatMap(({ top, parts }) => [top, ...parts]);
+  return [...new Set([...queues, ...jobs.flatMap(({ queue }) => queue ?? [])])];
+}
+
+function expiryGaps(last: RecordScan["lastToExpire"], nowMs: number): ErasureGap[] {
+  if (last === undefined || last.dueAtMs <= nowMs + MAX_EXPIRY_MS) return [];
+  const days = Math.round((last.dueAtMs - nowMs) / 86_400_000);
+  return [{
+    place: "finished jobs",
+    queue: null,
+    reason: "keptLong",
+    text: `nothing shows whose they are, and the last one, '${last.id}', is kept for ${days} days`,
+    nextStep: "Call jobs.erase(id) for each finished job of the customer.",
+  }];
+}

@@ -5,18 +5,22 @@
  * @module
  */
 
+import { messageOf } from "../../../../core/thrown.ts";
 import type { BabelQueue } from "../../../../runtime/babel_queue.ts";
 import { removesInPlace } from "../../../redrive/source.ts";
 import type { ErasureGap } from "../../model/erasure.ts";
 import { tryOptionalQuery } from "../../model/location.ts";
 import { isDeadLetterQueue } from "../../reading/backlog.ts";
-import type { SearchGap } from "../../reading/find.ts";
+import type { SearchedPlace, SearchGap } from "../../reading/find.ts";
 import { queueGap } from "./gaps.ts";
 
 export const AWAIT_RETENTION: string =
   "Wait until the topic's retention has passed, or delete the " +
   "customer's encryption key.";
 export const DRAIN_QUEUE = "Let the workers empty the queue, stop them, and erase again.";
+
+/** Matches the errors of SQS and Service Bus for a missing queue, and of Redis for other data. */
+const NO_SUCH_QUEUE = /does not exist|could not be found|\bWRONGTYPE\b/;
 
 /** Returns true for Kafka and Pulsar, where several groups read one log of messages. */
 export function isLog(bq: BabelQueue): boolean {
@@ -60,4 +64,47 @@ export function searchGapsOf(bq: BabelQueue, gaps: readonly SearchGap[]): Erasur
     const nextStep = "Erase again later.";
     return [queueGap(queue!, reason === "held" ? "held" : "hidden", text, nextStep)];
   });
+}
+
+/**
+ * A search skips a dead-letter queue that it cannot count, as if that queue did not exist. This
+ * returns a gap for each one whose count fails for another reason, such as a missing permission.
+ */
+export async function skippedQueueGaps(
+  bq: BabelQueue,
+  searched: readonly SearchedPlace[],
+): Promise<ErasureGap[]> {
+  if (isLog(bq) || !bq.transport.capabilities.size) return [];
+  const gaps: ErasureGap[] = [];
+  for (const { kind, queue, examined } of searched) {
+    if (kind !== "deadLetters" || examined > 0) continue;
+    await bq.size(queue!).catch((error) => {
+      if (NO_SUCH_QUEUE.test(messageOf(error))) return;
+      const text = `it could not be searched (${messageOf(error)})`;
+      gaps.push(queueGap(queue!, "hidden", text, "Erase again as a user who may read it."));
+    });
+  }
+  return gaps;
+}
+
+/** Returns gaps for the messages that Redis keeps under another layout, prefix or database. */
+export async function otherSettingsGaps(
+  bq: BabelQueue,
+  queues: readonly string[] | undefined,
+  signal: AbortSignal | undefined,
+): Promise<ErasureGap[]> {
+  if (isLog(bq)) return [];
+  const { forTools } = bq.transport;
+  const hints = await tryOptionalQuery(
+    bq,
+    signal,
+    async (signal) => await forTools?.elsewhere?.(queues ?? [], signal),
+  );
+  return (hints ?? []).map((hint) => ({
+    place: "the broker",
+    queue: null,
+    reason: "hidden",
+    text: "it has data that these settings do not show",
+    nextStep: hint,
+  }));
 }

@@ -18,7 +18,14 @@ import { ParsedMessage } from "../../model/message.ts";
 import { isDeadLetterQueue } from "../../reading/backlog.ts";
 import { Search } from "../../reading/find.ts";
 import { resolveQueues } from "../../reading/queues.ts";
-import { isLog, mayDropFrom, searchGapsOf, workQueueGaps } from "./broker_limits.ts";
+import {
+  isLog,
+  mayDropFrom,
+  otherSettingsGaps,
+  searchGapsOf,
+  skippedQueueGaps,
+  workQueueGaps,
+} from "./broker_limits.ts";
 import type { Erasure } from "./context.ts";
 import type { Owner } from "./customer.ts";
 
@@ -126,7 +133,12 @@ export class MessageSearch {
     await search.queues("queue");
     for (const { queue } of queues.pairs) this.gaps.push(...await workQueueGaps(bq, queue, signal));
     await search.queues("deadLetters");
-    this.gaps.push(...searchGapsOf(bq, search.result().gaps));
+    const { gaps, searched } = search.result();
+    this.gaps.push(
+      ...searchGapsOf(bq, gaps),
+      ...await skippedQueueGaps(bq, searched),
+      ...await otherSettingsGaps(bq, this.#queues, signal),
+    );
   }
 
   #positionOnQueue({ queue, ref: handle, state, stored }: ParsedMessage): Position {

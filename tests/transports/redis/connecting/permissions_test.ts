@@ -16,6 +16,8 @@ import { systemClock } from "@bq/core/codec";
 import { diagnose } from "@bq/core/operations";
 import { redis, type RedisTransport } from "@bq/redis";
 import * as scripts from "../../../../transports/redis/lua/scripts.ts";
+import { assertExitCode, runBq } from "../../../cli/command.ts";
+import { testErasure } from "../../../features/operations/erasure_on_broker.ts";
 import {
   absentRedis,
   brokerOfFile,
@@ -24,6 +26,7 @@ import {
 } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { randomBytes } from "../fixture.ts";
+import { redisHarness } from "../harness.ts";
 import { readInfoCounter } from "../counters.ts";
 
 const ignore = await absentRedis({ own: true });
@@ -158,6 +161,51 @@ for (const layout of ["zset", "legacy"] as const) {
     { ignore },
   );
 }
+
+/** Returns the commands in the documented table's rows for these users, as ACL rules. */
+function rulesOfRows(...users: string[]): string[] {
+  return users.flatMap((user) => {
+    const row = new RegExp(`^\\| ${user} +\\|.*?\`(.*?)\``, "m").exec(PERMISSIONS);
+    assert.ok(row, `the table has no row for '${user}'`);
+    return row[1]!.split(" ").map((command) => `+${command}`);
+  });
+}
+
+for (const layout of ["zset", "legacy"] as const) {
+  const name = `redis, ${layout}, with a tool's ACL`;
+  testErasure(name, () => redisHarness({ broker: broker(), layout }), {
+    removes: "everywhere",
+    ...(layout === "zset" && { delays: true }),
+    async toolTransport(queue) {
+      const commands = rulesOfRows(
+        "every client",
+        "a tool",
+        "a tool that lists",
+        "a tool that removes",
+      );
+      const keys = [`~${queue}*`, `~queues:${queue}*`];
+      const server = await RespClient.connect(broker().port);
+      await server.call("ACL", "SETUSER", "tool", "reset", "on", ">secret", ...keys, ...commands);
+      await server.close();
+      return redis({ url: `redis://tool:secret@127.0.0.1:${broker().port}`, layout });
+    },
+    ignore,
+  });
+}
+
+test("an erasure does not exit with 0 if the ACL hides the dead-letter queue", async () => {
+  const bq = new BabelQueue(redis(broker().url));
+  await bq.publish(URN, { customer: 4711 }, { queue: "hidden.dlq" }).finally(() => bq.close());
+  const server = await RespClient.connect(broker().port);
+  const keys = ["~hidden", "~hidden:*", "~{bq:companion}:*"];
+  await server.call("ACL", "SETUSER", "no-letters", "on", ">secret", "+@all", ...keys);
+  await server.close();
+  const url = `redis://no-letters:secret@127.0.0.1:${broker().port}`;
+  const ran = await runBq(["erase", "hidden", "--where", "data.customer:4711", "--yes"], {
+    env: { BQ_URL: url, BQ_COMPANION: url },
+  });
+  assert.match(assertExitCode(ran, 3).stderr, /^error: queue 'hidden.dlq': /m);
+}, { ignore });
 
 /** The keys that release 0.3.0 needed for a queue `Q`. */
 const FORMER_KEYS = {

@@ -8,7 +8,12 @@
  * @module
  */
 
-import { type ErasurePlan, type ErasureReport, planErase } from "@bq/core/operations";
+import {
+  type ErasurePlan,
+  type ErasureReport,
+  type ErasureSummary,
+  planErase,
+} from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import type { Session } from "../setup/session.ts";
 import { confirm, confirmBrowse } from "../steps/consent.ts";
@@ -18,6 +23,9 @@ import { checkCanAsk, dryRunOption, yesOption } from "../steps/writer.ts";
 import { examples } from "../terminal/arguments.ts";
 import { receiveOption, whereOption } from "../terminal/selection.ts";
 import { shellWord } from "../text/shell.ts";
+
+const NAME_THE_COMPANION = "Pass --companion or set BQ_COMPANION. If the workers have no " +
+  "companion, set 'options: { companion: false }' in bq.config.ts.";
 
 /** Registers `erase`. */
 export function addErase(program: CommandUnknownOpts, session: Session): void {
@@ -55,11 +63,18 @@ export function addErase(program: CommandUnknownOpts, session: Session): void {
         }));
       signal.throwIfAborted();
 
-      const proposal = { plan, where, queues, dryRun: dryRun ?? false, asks: !yes && !dryRun };
+      const proposal = {
+        plan: explainMissingCompanion(session, plan),
+        where,
+        queues,
+        dryRun: dryRun ?? false,
+        asks: !yes && !dryRun,
+      };
       showErasurePlan(session, bq, proposal);
       if (dryRun) return reportDryRun(session, proposal);
       if (!yes) await confirm(session, "Erase this customer's data permanently?");
-      reportErasure(session, proposal, await applyWithProgress(session, plan));
+      const report = await applyWithProgress(session, plan);
+      reportErasure(session, proposal, explainMissingCompanion(session, report));
     });
 }
 
@@ -71,4 +86,19 @@ function applyWithProgress(session: Session, plan: ErasurePlan): Promise<Erasure
       onProgress: ({ done, examined }) =>
         done > 0 && done < plan.count ? showProgress(done, plan.count) : showProgress(examined),
     }));
+}
+
+/**
+ * `planErase` cannot tell a forgotten companion from none, so it always reports a gap without one.
+ * This removes that gap if the config rules a companion out, and otherwise names the settings.
+ */
+function explainMissingCompanion<Summary extends ErasureSummary>(
+  { rulesOutCompanion }: Session,
+  summary: Summary,
+): Summary {
+  const gaps = summary.gaps.flatMap((gap) => {
+    if (gap.place !== "the companion" || !gap.text.startsWith("none is configured")) return [gap];
+    return rulesOutCompanion ? [] : [{ ...gap, nextStep: NAME_THE_COMPANION }];
+  });
+  return { ...summary, gaps };
 }

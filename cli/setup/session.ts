@@ -62,6 +62,8 @@ export class Session {
   guessesCompanion = false;
   /** True if a configured companion was skipped, because it seems to belong to another broker. */
   skipsCompanion = false;
+  /** True if the config states with `companion: false` that the workers have no companion. */
+  rulesOutCompanion = false;
   /** True if the command's result depends on the consumer group or subscription. */
   readsAsGroup = false;
   /** The broker's label, such as `production:red`. Set when the client is created. */
@@ -196,6 +198,7 @@ export class Session {
     await this.#warnOfEnvOverrides(config, transport);
     const companion = await this.#resolveCompanion(config, transport);
     this.#usesDefaultCompanion = companion === true;
+    this.rulesOutCompanion = companion === false;
     const { companion: _, ...clientOptions } = config.options ?? {};
     return new BabelQueue(transport, {
       ...clientOptions,

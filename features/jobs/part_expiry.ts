@@ -9,7 +9,6 @@
  * @module
  */
 
-import type { TimerVersion } from "../companion/store/store.ts";
 import { type Groups, type Part, partIdsIn } from "./groups.ts";
 import { DEFAULT_KEEP_MS, isFinal, type JobRecord, type Retention } from "./record_format.ts";
 import type { Edit, Records } from "./record_store.ts";
@@ -17,6 +16,8 @@ import { Sealed } from "./sealed.ts";
 
 /** Maximum number of records whose due time is changed per store call. */
 const EXPIRY_BATCH_SIZE = 500;
+/** A batch is also full at this size, because Redis copies each record to compare its version. */
+const EXPIRY_BATCH_BYTES = 4_194_304;
 
 export class PartExpiry {
   readonly #records: Records;
@@ -102,9 +103,9 @@ export class PartExpiry {
     const markJoined: Edit = (record) =>
       record?.state === "done" ? { record: { ...record, isJoined: true, expiresAtMs } } : undefined;
     const rewrites: Promise<unknown>[] = [];
-    const recordRefs: TimerVersion[] = [];
+    const shortenedParts: Part[] = [];
     for (const part of parts) {
-      const { id, record, version } = part;
+      const { id, record } = part;
       if (record === undefined || !isFinal(record.state)) continue;
       if (record.state === "done" && record.result instanceof Sealed && !record.isJoined) {
         rewrites.push(records.change(id, markJoined, part, batchKey));
@@ -112,18 +113,28 @@ export class PartExpiry {
         rewrites.push(records.change(id, lengthen, part, batchKey));
       } else if (record.state !== "cancelled") {
         // A cancelled part's record is never shortened, because it must still stop its message.
-        recordRefs.push(records.refOf(id, version!));
+        shortenedParts.push(part);
       }
     }
     await Promise.all(rewrites);
-    while (recordRefs.length > 0) {
-      const batch = recordRefs.splice(0, EXPIRY_BATCH_SIZE);
+    while (shortenedParts.length > 0) {
+      const batch = takeBatch(shortenedParts).map(({ id, version }) => records.refOf(id, version!));
       await records.call(
         "store jobs",
         (store, signal) => store.postpone(batch, expiresAtMs, signal),
       );
     }
   }
+}
+
+/** Removes the parts for one store call from the start of a list, and returns them. */
+function takeBatch(parts: Part[]): Part[] {
+  const maxCount = Math.min(parts.length, EXPIRY_BATCH_SIZE);
+  let count = 0;
+  for (let bytes = 0; count < maxCount && bytes < EXPIRY_BATCH_BYTES; count++) {
+    bytes += parts[count]!.storedBytes ?? 0;
+  }
+  return parts.splice(0, count);
 }
 
 /** Returns false if the parent has expired, or its id has been restarted. */

@@ -43,6 +43,8 @@ const SWEEP_INTERVAL_MS = 60_000;
 /** Maximum number of records and bytes that a sweep claims per store call. */
 const MAX_SWEEP_RECORDS = 500;
 const MAX_SWEEP_BYTES = 4_194_304;
+/** The number of records that a sweep claims after a failure, which may have been a timeout. */
+const CAUTIOUS_SWEEP_RECORDS = 16;
 
 /**
  * A record and its version, as last read or written. Both are absent if nothing is stored. An
@@ -90,6 +92,11 @@ export class Records {
   #pollCount = 0;
   readonly #alignedSleepsByInterval: Map<number, Promise<unknown>> = new Map();
   #lastSweepAtMs = -Infinity;
+  /**
+   * How many records the next claim asks for. MySQL reads all of them to learn their sizes, so this
+   * shrinks while only a few fit in `MAX_SWEEP_BYTES`.
+   */
+  #sweepSize = MAX_SWEEP_RECORDS;
 
   constructor(link: Link) {
     this.link = link;
@@ -321,7 +328,7 @@ export class Records {
     if (this.clock.elapsed() - this.#lastSweepAtMs < SWEEP_INTERVAL_MS) return;
     this.#lastSweepAtMs = this.clock.elapsed();
     // A failure is harmless: reads ignore expired records, and a later sweep finds them.
-    this.#removeExpired().catch(() => {});
+    this.#removeExpired().catch(() => this.#sweepSize = CAUTIOUS_SWEEP_RECORDS);
   }
 
   async #removeExpired(): Promise<void> {
@@ -332,13 +339,16 @@ export class Records {
         queues: [this.#recordQueue],
         nowMs,
         untilMs: nowMs + SWEEP_INTERVAL_MS,
-        max: MAX_SWEEP_RECORDS,
+        max: this.#sweepSize,
         maxBytes: MAX_SWEEP_BYTES,
       };
       const { timers, nextDueAtMs = Infinity } = await this.call(
         "remove jobs",
         (store, signal) => store.claim(claim, signal),
       );
+      this.#sweepSize = timers.length > 0 && nextDueAtMs <= nowMs
+        ? Math.min(2 * timers.length, MAX_SWEEP_RECORDS)
+        : MAX_SWEEP_RECORDS;
       if (timers.length === 0) return;
       const swaps = timers.flatMap((entry) => this.#planKeepingCancel(entry) ?? []);
       if (swaps.length > 0) {

@@ -38,6 +38,10 @@ const SIZED_TIMER_COLUMNS = "version, queue, due_at, LENGTH(data) AS size, " +
 /** PostgreSQL compares a length with a 32-bit integer. */
 const MAX_SQL_INTEGER = 2 ** 31 - 1;
 
+/** On MySQL, a listing reads this many rows first, and then each page is this much larger. */
+const FIRST_PAGE_SIZE = 16;
+const PAGE_GROWTH = 8;
+
 /** The version of a row that only holds a lock, and is deleted before its transaction commits. */
 const PLACEHOLDER_VERSION = "~placeholder";
 
@@ -296,6 +300,8 @@ export class SqlTimers {
       (db) =>
         maxBytes === undefined
           ? this.#readPage(db, queue, TIMER_COLUMNS, range)
+          : this.#dialect === "mysql"
+          ? this.#readInGrowingPages(db, queue, range, maxBytes)
           : this.#readPageUpToBytes(db, queue, range, maxBytes),
     );
     return rows.map(toTimer);
@@ -382,6 +388,36 @@ export class SqlTimers {
     const sql = `SELECT id, ${TIMER_COLUMNS} FROM (${sumSql}) AS summed ` +
       `JOIN ${this.#rows.name} ON id = page_id WHERE bytes_before < ? ORDER BY ${sortOrder(range)}`;
     return await queryStoreRows(db, sql, [...values, Math.min(maxBytes, Number.MAX_SAFE_INTEGER)]);
+  }
+
+  /**
+   * Like `#readPageUpToBytes`, for MySQL, which reads all of a row's data to learn its length. One
+   * page of hundreds of large job records would take seconds, although only a few are returned.
+   */
+  async #readInGrowingPages(
+    db: SqlRunner,
+    queue: string,
+    range: Range,
+    maxBytes: number,
+  ): Promise<readonly SqlRow[]> {
+    const rows: SqlRow[] = [];
+    let { from } = range;
+    let remainingBytes = maxBytes;
+    for (let pageSize = FIRST_PAGE_SIZE;; pageSize *= PAGE_GROWTH) {
+      const max = Math.min(pageSize, range.max - rows.length);
+      const page = await this.#readPageUpToBytes(
+        db,
+        queue,
+        { ...range, from, max },
+        remainingBytes,
+      );
+      for (const row of page) {
+        rows.push(row);
+        remainingBytes -= (row["data"] as Uint8Array).length;
+        from = [Number(row["due_at"]), row["id"] as Uint8Array];
+      }
+      if (page.length < max || rows.length >= range.max || remainingBytes <= 0) return rows;
+    }
   }
 
   async #pageQuery(

@@ -242,6 +242,22 @@ const CASES: Readonly<Record<string, Case>> = {
     assert.deepEqual(normalized, [stored[1], undefined, stored[0]]);
   },
 
+  async "list() and listBack() apply max and maxBytes to a page of hundreds of timers"(store) {
+    // MySQL reads such a page in three statements, for 16, 128 and the remaining timers.
+    const ids = Array.from({ length: 200 }, (_, index) => `${index}`.padStart(3, "0"));
+    const data = new Uint8Array(10).fill(0x61);
+    await store.put(ids.map((id) => timer(id, { data })), NEVER_ABORTED);
+
+    for (const [method, ordered] of [["list", ids], ["listBack", ids.toReversed()]] as const) {
+      const listIds = async (max: number, maxBytes: number): Promise<string[]> =>
+        (await store[method]!("q", { max, maxBytes }, NEVER_ABORTED)).map(({ id }) => id);
+      assert.deepEqual(await listIds(500, 10_000), ordered);
+      assert.deepEqual(await listIds(150, 10_000), ordered.slice(0, 150));
+      assert.deepEqual(await listIds(500, 160), ordered.slice(0, 16));
+      assert.deepEqual(await listIds(500, 1_441), ordered.slice(0, 145));
+    }
+  },
+
   async "find() with maxBytes stops after the timer that reaches it"(store) {
     // The ids span three of the Redis store's reads, and `gone` counts for nothing.
     const ids = ["gone", ...Array.from({ length: 20 }, (_, index) => `${index}`)];

@@ -15,7 +15,7 @@ import { Records } from "../../../features/jobs/record_store.ts";
 import { readRecords } from "../../../features/operations/changing/jobs.ts";
 import { findJobsById } from "../../../features/operations/model/job_records.ts";
 import { test } from "../../fixtures/harness.ts";
-import { type Fixture, JOB, withJobs } from "./fixture.ts";
+import { type Fixture, HOUR, JOB, withJobs } from "./fixture.ts";
 
 /** Five such results are the fewest that reach 4 MiB, and two do not fit in a write of 1 MiB. */
 const LARGE_LENGTH = 1_000_000;
@@ -131,4 +131,41 @@ test("concurrent calls of erase() overwrite one large record per call", () =>
     await Promise.all(ids.map((id) => fixture.jobs.erase(id)));
 
     assert.deepEqual(recordCounts, [1, 1, 1, 1, 1, 1]);
+  }));
+
+test("a sweep asks for fewer records while they are large, and removes them all", () =>
+  withJobs({ concurrency: 12 }, async (fixture) => {
+    await runJobs(fixture, 12, LARGE_LENGTH);
+    await fixture.clock.advance(24 * HOUR);
+    const claimSizes: number[] = [];
+    const claim = fixture.store.claim.bind(fixture.store);
+    fixture.store.claim = (request) => {
+      claimSizes.push(request.max);
+      return claim(request);
+    };
+
+    new Records(await linkOf(fixture.bq)).sweep();
+    await fixture.clock.advance(0);
+
+    // After a claim that returns five records, the sweep asks for twice as many.
+    assert.deepEqual(claimSizes, [500, 10, 10]);
+    assert.equal(await fixture.records(), 0);
+  }));
+
+test("the expiry of a done parent's large parts is set for five parts per call", () =>
+  withJobs({}, async (fixture) => {
+    const PARENT = "urn:babel:users:report";
+    fixture.jobs.handle(JOB, () => resultOf("", LARGE_LENGTH)).handle(PARENT, () => "done");
+    const partCounts: number[] = [];
+    const postpone = fixture.store.postpone.bind(fixture.store);
+    fixture.store.postpone = (timers, dueAtMs) => {
+      partCounts.push(timers.length);
+      return postpone(timers, dueAtMs);
+    };
+
+    const after = Array.from({ length: 12 }, () => ({ message: JOB, data: {} }));
+    await fixture.jobs.publish(PARENT, {}, { after });
+    await fixture.run(10_000);
+
+    assert.deepEqual(partCounts, [5, 5, 2]);
   }));

@@ -6,7 +6,7 @@
  * @module
  */
 
-import { isBytes } from "@bq/core/transport";
+import { fromBase64, isBytes } from "@bq/core/transport";
 import {
   bytesOf,
   type RedisArgument,
@@ -57,9 +57,9 @@ export function parseReply(call: ScriptCall, result: unknown): RedisReply | unde
 function decodeResult(result: unknown): RedisReply {
   if (Array.isArray(result)) return result.map(decodeResult);
   if (result === null || result === "OK" || typeof result === "number") return result;
-  if (typeof result !== "string") throw new TypeError("not a reply");
-  const binaryString = atob(result);
-  return new Uint8Array(binaryString.length).map((_, index) => binaryString.charCodeAt(index));
+  const bytes = typeof result === "string" ? fromBase64(result) : null;
+  if (bytes === null) throw new TypeError("not a reply");
+  return bytes;
 }
 
 /**

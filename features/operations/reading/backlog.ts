@@ -10,6 +10,10 @@ import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
 import { type Entry, linePages, type LineRange } from "../../companion/fair/line_reader.ts";
 import { StoredQueues } from "../../companion/timers/stored_queues.ts";
+import { workQueueOf } from "../../redrive/fan_out.ts";
+
+/** Ends the name of the dead-letter _sub-queue_ that Service Bus keeps for each queue. */
+export const SUB_QUEUE_SUFFIX = "/$deadletterqueue";
 
 /** Options for reading a line. */
 export interface LineReadOptions extends LineRange {
@@ -25,7 +29,9 @@ export interface LineReadOptions extends LineRange {
 export function isDeadLetterQueue({ internals }: BabelQueue, queue: string): boolean {
   // For the empty name this gives the suffix, or the whole name of a shared dead-letter queue.
   const suffix = internals.deadLetterQueueOf("");
-  return internals.deadLetterQueueOf(queue.slice(0, -suffix.length)) === queue;
+  return internals.deadLetterQueueOf(queue.slice(0, -suffix.length)) === queue ||
+    workQueueOf(queue, internals.deadLetterQueueOf) !== undefined ||
+    queue.toLowerCase().endsWith(SUB_QUEUE_SUFFIX);
 }
 
 /** Yields a line's entries in batches; nothing without a companion or for a dead-letter queue. */

@@ -12,10 +12,23 @@
 import assert from "node:assert/strict";
 import { brokerOfFile } from "../../fixtures/brokers/lifetime.ts";
 import { testBesideOthers } from "../../features/operations/concurrent_operations.ts";
+import {
+  assertNoGapWithoutDeadLetterQueue,
+  testErasure,
+} from "../../features/operations/erasure_on_broker.ts";
 import { testOperations } from "../../features/operations/on_broker.ts";
-import { exportMessages, planDrop, planImport, planRedrive, search } from "@bq/core/operations";
-import { redrivenBody } from "../../features/operations/records.ts";
-import { test } from "../../fixtures/harness.ts";
+import {
+  exportMessages,
+  planDrop,
+  planErase,
+  planImport,
+  planRedrive,
+  search,
+} from "@bq/core/operations";
+import { Jobs } from "@bq/core/jobs";
+import { memoryCompanion } from "@bq/core/companion";
+import { idsOn, redrivenBody, URN } from "../../features/operations/records.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 import { redrive } from "@bq/core/redrive";
 import { assertFaults } from "../findings.ts";
 import { withFixture } from "./fixture.ts";
@@ -26,6 +39,16 @@ const ignore = absentPeer();
 const peer = brokerOfFile(ignore, () => startPeer());
 
 testOperations("service bus", () => peerHarness(peer(), false), ignore);
+testErasure("service bus", () => peerHarness(peer(), false), {
+  removes: "deadLetters",
+  delays: true,
+  ignore,
+});
+testErasure("service bus, sessions", () => peerHarness(peer(), true), {
+  removes: "deadLetters",
+  delays: true,
+  ignore,
+});
 testBesideOthers("service bus", () => peerHarness(peer(), false), {
   messages: 120,
   rounds: 6,
@@ -112,6 +135,46 @@ test(
       const [warning] = seen.of("warning");
       assert.match(warning!.message, new RegExp(`missed ${2 - redriven} of the messages`));
       await otherReceiver.close();
+    }),
+  { ignore },
+);
+
+test("service bus: an erasure has no gap for a dead-letter queue that does not exist", async () => {
+  const harness = peerHarness(peer(), false);
+  await assertNoGapWithoutDeadLetterQueue(harness.transport(), await harness.queue());
+}, { ignore });
+
+test(
+  "service bus: an erasure removes only the customer's messages from the sub-queue",
+  () =>
+    withFixture(peer().url, async (fixture) => {
+      const { queue, subQueue } = fixture;
+      const { bq } = fixture.client({
+        companion: memoryCompanion(),
+        maxAttempts: 1,
+        concurrency: 1,
+      });
+      const jobs = new Jobs(bq);
+      jobs.handle(URN, () => Promise.reject(new Error("no stock")));
+      for (const [messageId, customer] of [["a", 1], ["b", 4711], ["c", 2]] as const) {
+        await jobs.publish(URN, { customer }, { messageId });
+      }
+      const running = bq.run();
+      await eventually(async () => assert.equal((await bq.size(subQueue)).ready, 3));
+      await bq.stop();
+      await running;
+
+      const plan = await planErase(bq, { where: "data.customer:4711", queues: [queue] });
+      const { counts, gaps } = await plan.apply();
+      assert.deepEqual({ counts, gaps }, {
+        counts: [{ kind: "deadLetters", queue: subQueue, count: 1 }, {
+          kind: "jobs",
+          queue,
+          count: 1,
+        }],
+        gaps: [],
+      });
+      assert.deepEqual(await idsOn(bq, subQueue), ["a", "c"]);
     }),
   { ignore },
 );

@@ -8,6 +8,10 @@
 import assert from "node:assert/strict";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
 import { testBesideOthers } from "../../features/operations/concurrent_operations.ts";
+import {
+  assertNoGapWithoutDeadLetterQueue,
+  testErasure,
+} from "../../features/operations/erasure_on_broker.ts";
 import { testOperations, undoAndRedrive } from "../../features/operations/on_broker.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { redrivenBody } from "../../features/operations/records.ts";
@@ -18,6 +22,18 @@ const ignore = await absentSqs();
 const broker = brokerOfFile(ignore, () => startSqs());
 
 testOperations("sqs", () => sqsHarness(broker()), ignore);
+testErasure("sqs", () => sqsHarness(broker()), {
+  removes: "deadLetters",
+  hidesWorkQueue: true,
+  delays: true,
+  keepsOrder: false,
+  ignore,
+});
+testErasure("sqs, FIFO", () => sqsHarness(broker(), { fifo: true }), {
+  removes: "deadLetters",
+  hidesWorkQueue: true,
+  ignore,
+});
 testBesideOthers("sqs", () => sqsHarness(broker()), { messages: 40, rounds: 6, ignore });
 testBesideOthers("sqs, FIFO", () => sqsHarness(broker(), { fifo: true }), {
   messages: 20,
@@ -74,3 +90,9 @@ test(
   },
   { ignore },
 );
+
+test("sqs: an erasure has no gap for a dead-letter queue that does not exist", async () => {
+  const queue = `q-${crypto.randomUUID()}`;
+  await new Peer(broker().url).call("CreateQueue", { QueueName: queue });
+  await assertNoGapWithoutDeadLetterQueue(sqsHarness(broker()).transport(), queue);
+}, { ignore });

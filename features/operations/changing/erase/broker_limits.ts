@@ -10,8 +10,9 @@ import type { BabelQueue } from "../../../../runtime/babel_queue.ts";
 import { removesInPlace } from "../../../redrive/source.ts";
 import type { ErasureGap } from "../../model/erasure.ts";
 import { tryOptionalQuery } from "../../model/location.ts";
-import { isDeadLetterQueue } from "../../reading/backlog.ts";
+import { isDeadLetterQueue, SUB_QUEUE_SUFFIX } from "../../reading/backlog.ts";
 import type { SearchedPlace, SearchGap } from "../../reading/find.ts";
+import type { Queues } from "../../reading/queues.ts";
 import { queueGap } from "./gaps.ts";
 
 export const AWAIT_RETENTION: string =
@@ -29,6 +30,14 @@ export function isLog(bq: BabelQueue): boolean {
 
 export function mayDropFrom(bq: BabelQueue, queue: string): boolean {
   return !isLog(bq) && (removesInPlace(bq.transport) || isDeadLetterQueue(bq, queue));
+}
+
+/** Adds the sub-queues of Service Bus, which receive the dead letters by default. */
+export function withSubQueues(bq: BabelQueue, queues: Queues): Queues {
+  if (bq.transport.policy.broker !== "azure-service-bus") return queues;
+  const subQueuePairs = queues.pairs.filter(({ queue }) => !isDeadLetterQueue(bq, queue))
+    .map((pair) => ({ ...pair, deadLetterQueue: pair.queue + SUB_QUEUE_SUFFIX }));
+  return { ...queues, pairs: [...queues.pairs, ...subQueuePairs] };
 }
 
 /** Returns the gap of a work queue that cannot be cleaned, unless it is empty and has no workers. */

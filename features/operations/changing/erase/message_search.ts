@@ -24,6 +24,7 @@ import {
   otherSettingsGaps,
   searchGapsOf,
   skippedQueueGaps,
+  withSubQueues,
   workQueueGaps,
 } from "./broker_limits.ts";
 import type { Erasure } from "./context.ts";
@@ -37,9 +38,9 @@ export interface Sighting {
   /** `held` by a worker or relay, `delayed` by the broker, or `fixed` where nothing may be dropped. */
   readonly status: "removable" | "held" | "delayed" | "fixed";
   /** True for a message in a fair queue's backlog, which is in the companion. */
-  readonly isInBacklog?: boolean;
+  readonly isInBacklog?: boolean | undefined;
   /** The id of a timer in the companion's store. */
-  readonly timerId?: string;
+  readonly timerId?: string | undefined;
   readonly owner: Owner;
   readonly id: string;
   readonly urn: string;
@@ -51,28 +52,35 @@ export interface Sighting {
 
 type Position = Pick<Sighting, "kind" | "handle" | "status" | "isInBacklog" | "timerId">;
 
-/** One search. Without `jobIds` it finds what matches the filter, and with them, those messages. */
+/** What a second search looks for: the messages of the customer's jobs, whatever their data. */
+interface JobMessages {
+  readonly jobIds: Pick<ReadonlySet<string>, "has">;
+  /** The ids for which the first search already has the messages that match the filter. */
+  readonly matchedIds: ReadonlySet<string>;
+}
+
+/** One search. Without `jobMessages`, it finds the messages that match the filter. */
 export class MessageSearch {
   readonly sightings: Sighting[] = [];
   readonly gaps: ErasureGap[] = [];
   readonly #erasure: Erasure;
   readonly #queues: readonly string[] | undefined;
-  readonly #jobIds: Pick<ReadonlySet<string>, "has"> | undefined;
+  readonly #jobMessages: JobMessages | undefined;
   readonly #seenTimerIds: Set<string> = new Set();
 
   constructor(
     erasure: Erasure,
     queues: readonly string[] | undefined,
-    jobIds?: Pick<ReadonlySet<string>, "has">,
+    jobMessages?: JobMessages,
   ) {
     this.#erasure = erasure;
     this.#queues = queues;
-    this.#jobIds = jobIds;
+    this.#jobMessages = jobMessages;
   }
 
   /** Follows the order in which a message moves. A failed attempt makes it a timer again. */
   async run(): Promise<this> {
-    if (this.#jobIds === undefined) await this.#searchOutbox();
+    if (this.#jobMessages === undefined) await this.#searchOutbox();
     await this.#searchTimers();
     await this.#searchBroker();
     await this.#searchTimers();
@@ -121,7 +129,7 @@ export class MessageSearch {
     const { bq, tracker } = this.#erasure;
     const { signal } = tracker;
     const queues = await resolveQueues(bq, this.#queues, signal);
-    const search = new Search(bq, queues, () => false, {
+    const search = new Search(bq, withSubQueues(bq, queues), () => false, {
       queues: this.#queues,
       signal,
       receive: isLog(bq) ? false : "deadLetters",
@@ -155,15 +163,22 @@ export class MessageSearch {
   #examine(message: ParsedMessage, locate: () => Position): void {
     const { customer, fieldChecks } = this.#erasure;
     const { id, queue, stored: { body } } = message;
-    if (this.#jobIds?.has(id) === false) return;
+    if (this.#jobMessages?.jobIds.has(id) === false) return;
     const readings = customer.readFields(message);
     const owner = customer.ownerOf(message, readings);
-    if (this.#jobIds === undefined) {
+    const isMatch = owner === "customer" || owner === "shared";
+    if (this.#jobMessages === undefined) {
       fieldChecks.note(message, readings);
-      if (owner !== "customer" && owner !== "shared") return;
-    }
+      if (!isMatch) return;
+    } else if (isMatch && this.#jobMessages.matchedIds.has(id)) return;
+    const { kind, handle, status, isInBacklog, timerId } = locate();
     this.sightings.push({
+      kind,
       queue,
+      handle,
+      status,
+      isInBacklog,
+      timerId,
       owner,
       id,
       urn: message.urn,
@@ -171,7 +186,20 @@ export class MessageSearch {
       messageVersion: versionOf(body),
       createdAtMs: message.createdAtMs,
       failedAtMs: message.deadLetter?.failedAtMs ?? null,
-      ...locate(),
     });
   }
+}
+
+/** Like `Map.groupBy`, whose arrays reserve so much room that 100,000 groups of one need 15 MB. */
+export function groupSightings<Key>(
+  sightings: readonly Sighting[],
+  keyOf: (sighting: Sighting) => Key,
+): Map<Key, Sighting[]> {
+  const groups = new Map<Key, Sighting[]>();
+  for (const sighting of sightings) {
+    const key = keyOf(sighting);
+    if (groups.has(key)) groups.get(key)!.push(sighting);
+    else groups.set(key, [sighting]);
+  }
+  return groups;
 }

@@ -12,7 +12,7 @@ import type { Records } from "../../../jobs/record_store.ts";
 import { hasOtherUrn, isForeignTo } from "../../../jobs/split_messages.ts";
 import { readRecords } from "../jobs.ts";
 import type { Erasure } from "./context.ts";
-import type { Sighting } from "./message_search.ts";
+import { groupSightings, type Sighting } from "./message_search.ts";
 import { hasHandlerData } from "./record_scan.ts";
 
 export interface Job extends Pick<JobRecord, "state" | "updatedAtMs" | "parentId" | "timerId"> {
@@ -60,7 +60,7 @@ export class JobTrees {
 
   /** Adds the jobs of the customer's messages. An outbox row has not started its job yet. */
   async addJobsOf(sightings: readonly Sighting[]): Promise<void> {
-    const messagesById = Map.groupBy(
+    const messagesById = groupSightings(
       sightings.filter(({ owner, kind }) => owner === "customer" && kind !== "outboxRows"),
       ({ id }) => id,
     );

@@ -13,7 +13,7 @@ import { Counts, type Erasure } from "./context.ts";
 import { jobGap, limitGaps, NO_COMPANION, UNSEARCHABLE_OUTBOX } from "./gaps.ts";
 import { type Job, JobTrees, type Tree } from "./job_trees.ts";
 import { leftMessageGaps } from "./left_messages.ts";
-import { MessageSearch, type Sighting } from "./message_search.ts";
+import { groupSightings, MessageSearch, type Sighting } from "./message_search.ts";
 import { type RecordScan, scanRecords } from "./record_scan.ts";
 import { judgeTree } from "./sharing.ts";
 
@@ -91,24 +91,26 @@ async function surveyJobs(
   if (taggedIds.length > 0) erasure.fieldChecks.noteTag();
   await jobs.addTagged(taggedIds);
   const allTrees = jobs.list();
-  const jobSearch = allTrees.length === 0
-    ? search
-    : await new MessageSearch(erasure, withQueuesOf(allTrees, erasure.queues), jobs).run();
-  const seenIds = new Set(jobSearch.sightings.map(({ id }) => id));
-  const messagesByTree = Map.groupBy(
-    jobSearch === search ? search.sightings : [
-      ...search.sightings.filter(({ kind, id }) => kind === "outboxRows" || !seenIds.has(id)),
-      ...jobSearch.sightings,
-    ],
-    ({ kind, id }) => kind === "outboxRows" ? undefined : jobs.get(id),
+  const seenIds = new Set(
+    search.sightings.filter(({ kind }) => kind !== "outboxRows").map(({ id }) => id),
   );
-  const verdicts = allTrees.map((tree) => judgeTree(tree, messagesByTree.get(tree) ?? []));
-  const trees = allTrees.filter((_, index) => verdicts[index]!.erasesRecords);
+  const jobSearch = allTrees.length === 0 ? undefined : await new MessageSearch(
+    erasure,
+    withQueuesOf(allTrees, erasure.queues),
+    { jobIds: jobs, matchedIds: seenIds },
+  ).run();
+  for (const { id } of jobSearch?.sightings ?? []) seenIds.add(id);
+  const searchGaps = (jobSearch ?? search).gaps;
+  const { trees, messages, gaps: sharedGaps } = sortOut(
+    jobs,
+    allTrees,
+    search.sightings.concat(jobSearch?.sightings ?? []),
+  );
   const workers = workersIn(await readWorkerRows(records.link, records.now()));
   const runningIds = new Set(workers.flatMap(({ running }) => running.map((run) => run.messageId)));
   const { running = [], orphans = [] } = Object.groupBy(
     trees.flatMap(({ top, parts }) => [top, ...parts]).filter(({ id, queue, awaitsDrop }) =>
-      awaitsDrop && !seenIds.has(id) && jobSearch.gaps.every((gap) => gap.queue !== queue)
+      awaitsDrop && !seenIds.has(id) && searchGaps.every((gap) => gap.queue !== queue)
     ),
     ({ id }) => runningIds.has(id) ? "running" : "orphans",
   );
@@ -116,20 +118,39 @@ async function surveyJobs(
     jobGap(job, "held", "its handler is still running", "Erase again once it has returned.")
   );
   return {
-    messages: [
-      ...messagesByTree.get(undefined) ?? [],
-      ...verdicts.flatMap(({ messages }) => messages),
-    ],
+    messages,
     trees,
     orphans,
     hasWorkers: workers.length > 0,
     gaps: [
-      ...jobSearch.gaps,
-      ...limitGaps([...verdicts.flatMap(({ gap }) => gap ?? []), ...runningGaps]),
+      ...searchGaps,
+      ...limitGaps([...sharedGaps, ...runningGaps]),
       ...expiryGaps(lastToExpire, records.now()),
     ],
     completeAtMs: lastToExpire?.dueAtMs ?? null,
   };
+}
+
+/** Returns the trees and the messages that are the customer's, and a gap for each shared tree. */
+function sortOut(
+  jobs: JobTrees,
+  allTrees: readonly Tree[],
+  sightings: readonly Sighting[],
+): Pick<Survey, "trees" | "messages" | "gaps"> {
+  const messagesByTree = groupSightings(
+    sightings,
+    ({ kind, id }) => kind === "outboxRows" ? undefined : jobs.get(id),
+  );
+  const messages = messagesByTree.get(undefined) ?? [];
+  const trees: Tree[] = [];
+  const gaps: ErasureGap[] = [];
+  for (const tree of allTrees) {
+    const verdict = judgeTree(tree, messagesByTree.get(tree) ?? []);
+    for (const message of verdict.messages) messages.push(message);
+    if (verdict.erasesRecords) trees.push(tree);
+    if (verdict.gap) gaps.push(verdict.gap);
+  }
+  return { trees, messages, gaps };
 }
 
 /** The parts of the customer's jobs are erased even on queues that the caller has not named. */

@@ -11,24 +11,15 @@
  */
 
 import { BabelQueue, type JsonObject, NonRetriableError, type Plugin } from "@bq/core";
-import {
-  AesGcmCipher,
-  type Cipher,
-  DecryptError,
-  gdpr,
-  keyRing,
-  protect,
-  unprotect,
-} from "@bq/core/gdpr";
+import { AesGcmCipher, type Cipher, DecryptError, gdpr, keyRing } from "@bq/core/gdpr";
 import { Jobs } from "@bq/core/jobs";
 import { mapProvider } from "@bq/core/schema";
 import { redis } from "@bq/redis";
 import assert from "node:assert/strict";
-import type { AsyncLocalStorage } from "node:async_hooks";
 import { readFileSync, rmSync } from "node:fs";
 import { pathToFileURL } from "node:url";
 import { root } from "../../tools/shell.ts";
-import { folderWith, folderWithConfig, type Ran, runBq } from "../cli/command.ts";
+import { assertExitCode, folderWith, folderWithConfig, type Ran, runBq } from "../cli/command.ts";
 import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
 import { text } from "../fixtures/bytes.ts";
 import { NO_COUNTS } from "../fixtures/client.ts";
@@ -288,15 +279,7 @@ testProcedure("copies the data of one customer only", async (service) => {
   assert.deepEqual(copied, Array(26).fill(ADA));
 });
 
-function importErasure() {
-  const [sample] = findInSection(OPERATIONS_PAGE, "Erase a customer", SAMPLE);
-  return importSample<{ eraseJobs(jobs: Jobs, ids: string[], tries?: number): Promise<void> }>(
-    sample,
-  );
-}
-
-testProcedure("erases a customer's done, failed, waiting and delayed jobs", async (service) => {
-  const { eraseJobs } = await importErasure();
+testProcedure("erases a customer's failed, waiting and delayed jobs", async (service) => {
   const bq = service.start(encryptingEmail(cipher));
   const jobs = new Jobs(bq);
   jobs.handle(USER, ({ phone, fails }) => {
@@ -304,7 +287,7 @@ testProcedure("erases a customer's done, failed, waiting and delayed jobs", asyn
     return { phone };
   });
   const bobsJob = await jobs.publish(USER, BOB);
-  const ids = [await jobs.publish(USER, ADA), await jobs.publish(USER, { ...ADA, fails: true })];
+  const ids = [await jobs.publish(USER, { ...ADA, fails: true })];
   await bq.consume({ waitMs: 0 });
   ids.push(await jobs.publish(USER, ADA));
   ids.push(await jobs.publish(USER, ADA, { delayMs: HOUR_MS }));
@@ -314,41 +297,31 @@ testProcedure("erases a customer's done, failed, waiting and delayed jobs", asyn
     const records = statuses.filter((status) => JSON.stringify(status).includes(ADA.phone)).length;
     return { records, ready, delayed, dead: (await peekBodies(bq, "mail.dlq")).length };
   };
-  // Two job records contain the phone number: one in its result, and one in its error.
-  assert.deepEqual(await countPersonalData(), { records: 2, ready: 1, delayed: 1, dead: 1 });
+  // The failed job's record has the phone number in its error.
+  assert.deepEqual(await countPersonalData(), { records: 1, ready: 1, delayed: 1, dead: 1 });
 
-  await service.runSection("Erase a customer", cipher, "--yes");
-  await eraseJobs(jobs, ids);
+  const [erasure] = await service.runSection("Erase a customer", cipher, "--yes");
+  // Nothing shows that the finished job is Bob's, so its expiry is reported.
+  assert.match(assertExitCode(erasure!).stdout, /apart from finished jobs[^]*expires at/);
   assert.deepEqual(await countPersonalData(), { records: 0, ready: 0, delayed: 0, dead: 0 });
   assert.deepEqual(await jobs.result(bobsJob), { phone: BOB.phone });
 });
 
-testProcedure(
-  "reports a job whose message was purged, and still erases the later jobs",
-  async (service) => {
-    const { eraseJobs } = await importErasure();
-    const bq = service.start(encryptingEmail(cipher));
-    const jobs = new Jobs(bq);
-    jobs.handle(USER, ({ phone }) => ({ phone }));
-    const done = await jobs.publish(USER, ADA);
-    await bq.consume({ waitMs: 0 });
-    const purged = await jobs.publish(USER, ADA);
-    const messages = await Array.fromAsync(bq.transport.peek!("mail", { max: 1 }));
-    assert.deepEqual(await bq.transport.remove!("mail", messages), [true]);
-
-    await assert.rejects(eraseJobs(jobs, [purged, done], 1), {
-      message: `Erase these jobs again later: ${purged}`,
-    });
-    assert.equal(await jobs.result(done), undefined);
-  },
-);
+testProcedure("needs the old key for a job's result after a rotation", async (service) => {
+  const bq = service.start(encryptingEmail(cipher));
+  const jobs = new Jobs(bq);
+  jobs.handle(USER, () => "a summary");
+  const id = await jobs.publish(USER, ADA);
+  await bq.consume({ waitMs: 0 });
+  const readWith = (cipher: Cipher) => new Jobs(service.start(encryptingEmail(cipher))).result(id);
+  assert.equal(await readWith(ring("new")), "a summary");
+  await assert.rejects(readWith(new AesGcmCipher(NEW_KEY)), DecryptError);
+});
 
 /** A client with the page's cipher, and the state of its key service. */
 interface CustomerKeys {
   readonly bq: BabelQueue;
-  readonly cipher: Cipher;
   readonly plugin: Plugin;
-  readonly customer: AsyncLocalStorage<string>;
   readonly keys: Map<number, string>;
   /** Responses that the key service returns before it serves keys again. */
   readonly faults: Response[];
@@ -368,7 +341,7 @@ function testWithCustomerKeys(
     await withHttp(reply, async (url) => {
       const [file, plugins] = findInSection(OPERATIONS_PAGE, "A key for each customer", SAMPLE);
       const env = JSON.stringify({ QUEUE_KEY: KEY, KEY_SERVICE: url });
-      const exported = await importSample<Pick<CustomerKeys, "cipher" | "customer">>(
+      const exported = await importSample<object>(
         file.replace(/^import \{ env \}.*/m, `const env = ${env};`),
       );
       const untyped = plugins!.replace(": typeof inner", "").replace("!(", "(");
@@ -377,7 +350,7 @@ function testWithCustomerKeys(
         schemas: providerMarking("email"),
       });
       const bq = service.start(() => {});
-      await body({ ...exported, bq, plugin: release(bq) as Plugin, keys, faults }, service);
+      await body({ bq, plugin: release(bq) as Plugin, keys, faults }, service);
     });
   });
 }
@@ -449,22 +422,17 @@ testWithCustomerKeys(
 );
 
 testWithCustomerKeys(
-  "encrypts a job's result with its customer's key",
-  async ({ bq, cipher, customer, keys }) => {
-    const schema = schemaMarking(["email"]);
+  "deletes one customer's key, so that only their job's result is unreadable",
+  async ({ bq, keys }) => {
     const jobs = new Jobs(bq);
-    jobs.handle(USER, async (user) => {
-      const result = { email: user.email };
-      await customer.run(String(user.customer), () => protect(result, schema, cipher));
-      return result;
-    });
-    const id = await jobs.publish(USER, ADA);
+    jobs.handle(USER, ({ email }) => ({ email }));
+    const adasJob = await jobs.publish(USER, ADA);
+    const bobsJob = await jobs.publish(USER, BOB);
     await bq.consume({ waitMs: 0 });
-    const result = await jobs.result(id);
-    await unprotect(result, schema, cipher);
-    assert.deepEqual(result, { email: ADA.email });
+    assert.deepEqual(await jobs.result(adasJob), { email: ADA.email });
 
     keys.delete(ADA.customer);
-    await assert.rejects(unprotect(await jobs.result(id), schema, cipher), DecryptError);
+    await assert.rejects(jobs.result(adasJob), DecryptError);
+    assert.deepEqual(await jobs.result(bobsJob), { email: BOB.email });
   },
 );

@@ -14,6 +14,7 @@ import { pulsar } from "@bq/pulsar";
 import { redriveInGroups } from "../../features/operations/groups_on_broker.ts";
 import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/mod.ts";
 import { testBesideOthers } from "../../features/operations/concurrent_operations.ts";
+import { testErasure } from "../../features/operations/erasure_on_broker.ts";
 import { testOperations, undoAndRedrive } from "../../features/operations/on_broker.ts";
 import { redrivenBody } from "../../features/operations/records.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
@@ -26,6 +27,11 @@ const ignore = await absentPulsar();
 const broker = brokerOfFile(ignore, () => startPulsar());
 
 testOperations("pulsar", () => pulsarHarness(broker()), ignore);
+testErasure("pulsar", () => pulsarHarness(broker()), {
+  removes: "nowhere",
+  delays: true,
+  ignore,
+});
 
 test("pulsar: a redrive runs only in the subscription that failed", async () => {
   await redriveInGroups(

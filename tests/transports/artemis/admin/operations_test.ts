@@ -9,6 +9,7 @@
 import assert from "node:assert/strict";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
 import { testBesideOthers } from "../../../features/operations/concurrent_operations.ts";
+import { testErasure } from "../../../features/operations/erasure_on_broker.ts";
 import { testOperations, undoAndRedrive } from "../../../features/operations/on_broker.ts";
 import { redrivenBody } from "../../../features/operations/records.ts";
 import { Buffer } from "node:buffer";
@@ -22,6 +23,11 @@ const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
 
 testOperations("artemis", () => artemisHarness(broker()), ignore);
+testErasure("artemis", () => artemisHarness(broker()), {
+  removes: "deadLetters",
+  delays: true,
+  ignore,
+});
 testBesideOthers("artemis", () => artemisHarness(broker()), { messages: 240, rounds: 6, ignore });
 
 test(

@@ -12,6 +12,7 @@ import { assertExitCode, runBq } from "../../../cli/command.ts";
 import { redriveInGroups } from "../../../features/operations/groups_on_broker.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { testBesideOthers } from "../../../features/operations/concurrent_operations.ts";
+import { testErasure } from "../../../features/operations/erasure_on_broker.ts";
 import { testOperations } from "../../../features/operations/on_broker.ts";
 import { BabelQueue } from "@bq/core";
 import { memoryCompanion } from "@bq/core/companion";
@@ -26,6 +27,10 @@ const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
 testOperations("kafka", () => kafkaHarness({ broker: broker(), tiersMs: [] }), ignore);
+testErasure("kafka", () => kafkaHarness({ broker: broker(), tiersMs: [] }), {
+  removes: "nowhere",
+  ignore,
+});
 
 test("kafka: a redriven message runs only in the consumer group in which it failed", async () => {
   const { url } = broker();

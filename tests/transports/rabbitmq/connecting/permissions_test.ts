@@ -11,11 +11,15 @@
 
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
+import { rabbitmq } from "@bq/rabbitmq";
 import { quorumDelayQueueOf } from "../../../../transports/rabbitmq/publishing/delays.ts";
+import { folderWithConfig, runBq } from "../../../cli/command.ts";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
+import { testErasure } from "../../../features/operations/erasure_on_broker.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, ONE_MESSAGE, withFixture } from "../fixture.ts";
+import { rabbitmqHarness } from "../harness.ts";
 
 const ignore = await absentRabbitmq({ own: true });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
@@ -98,6 +102,30 @@ it("redrive() needs only to read the dead-letter queue and write to the default 
   });
   assert.equal((await redrive(tool, `${queue}.dlq`)).redriven, 1);
   assert.equal(await admin.count(queue), 1);
+});
+
+testErasure("rabbitmq, with a tool's permissions", () => rabbitmqHarness(broker()), {
+  removes: "deadLetters",
+  hidesWorkQueue: true,
+  delays: true,
+  // These are the rows "counting" and "browsing" of the documented table.
+  async toolTransport(queue) {
+    const configure = `^${queue}\\.dlq\\.turn$`;
+    const url = await createUser({ configure, write: DEFAULT_EXCHANGE, read: `^${queue}` });
+    return rabbitmq(url, { delay: "queues" });
+  },
+  ignore,
+});
+
+it("an erasure does not exit with 0 if the user may not read the dead-letter queue", async ({ admin, queue }) => {
+  await admin.declare(queue);
+  await admin.declare(`${queue}.dlq`);
+  await admin.put(`${queue}.dlq`, SAMPLE_BODY);
+  const url = await createUser({ read: `^${queue}(\\.delay\\..*)?$` });
+  const cwd = folderWithConfig({ url, options: { companion: false } });
+  const ran = await runBq(["erase", queue, "--where", "data.customer:4711", "--yes"], { cwd });
+  assert.notEqual(ran.code, 0, ran.stdout);
+  assert.match(ran.stderr, /^error: .*\.dlq'/m);
 });
 
 it("if a worker may not declare a delay queue, it warns once and its retries wait in the worker", async (fixture) => {

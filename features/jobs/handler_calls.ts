@@ -14,7 +14,7 @@ import { messageOf } from "../../core/thrown.ts";
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
-import type { Encryption } from "../../runtime/api/marks.ts";
+import type { TextEncryption } from "../../runtime/api/text_encryption.ts";
 import { type Groups, type Part, statusesOf } from "./groups.ts";
 import type { JobRun } from "./job_run.ts";
 import { Opener } from "./opening.ts";
@@ -146,7 +146,7 @@ export class HandlerCalls {
   }
 
   /** Has the run's result and progress encrypted from now on. */
-  #startSealing(ctx: MessageContext, run: JobRun, encryption: Encryption): void {
+  #startSealing(ctx: MessageContext, run: JobRun, encryption: TextEncryption): void {
     const refusal = (field: string, error: unknown): Error =>
       new Error(`Cannot encrypt the ${field} of a job: ${messageOf(error)}`);
     run.sealer ??= new Sealer(this.#client, ctx, encryption, {

@@ -9,8 +9,6 @@
  * @module
  */
 
-import type { JobRecord } from "./record_format.ts";
-
 /** An encrypted result or progress. */
 export class Sealed {
   readonly ciphertext: string;
@@ -31,8 +29,17 @@ type Ciphertexts = Partial<Record<typeof FIELDS[number], string>>;
 /** A record, or the status in its field `previous`, as it is stored. */
 type StoredValues = Values & { readonly sealed?: Ciphertexts };
 
+/** The fields of a job's record that its stored form depends on. */
+interface SealableRecord extends Values {
+  readonly resultError?: string | undefined;
+  readonly parentId?: string | undefined;
+  readonly isJoined?: true;
+  readonly expiresAtMs: number;
+  readonly previous?: Values | undefined;
+}
+
 /** Returns a record as it is stored. A record without ciphertexts is returned unchanged. */
-export function toStoredForm(record: JobRecord): object {
+export function toStoredForm(record: SealableRecord): object {
   const { result, parentId, isJoined, expiresAtMs, previous } = record;
   if (!hasSealed(record) && !(previous && hasSealed(previous))) return record;
   const isResultSealed = result instanceof Sealed;
@@ -50,8 +57,8 @@ export function toStoredForm(record: JobRecord): object {
 }
 
 /** Reverses `toStoredForm`. */
-export function fromStoredForm(stored: JobRecord & StoredValues): JobRecord {
-  const previous: (JobRecord["previous"] & StoredValues) | undefined = stored.previous;
+export function fromStoredForm<T extends SealableRecord>(stored: T & StoredValues): T {
+  const previous: StoredValues | undefined = stored.previous;
   if (stored.sealed === undefined && previous?.sealed === undefined) return stored;
   const { resultError, expiresAtMs } = stored;
   // Release 0.19.0 erases a result by removing `resultError`, and leaves the ciphertext.
@@ -63,8 +70,8 @@ export function fromStoredForm(stored: JobRecord & StoredValues): JobRecord {
     previous: previous && {
       ...restoreCiphertexts(previous),
       ...(previous.sealed?.result !== undefined && { error: undefined }),
-    } as JobRecord["previous"],
-  };
+    },
+  } as T;
 }
 
 /**

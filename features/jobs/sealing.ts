@@ -16,8 +16,9 @@ import { codeOf } from "../../core/thrown.ts";
 import { captureAsyncContext } from "../../internal/util/async_context.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
-import { type Encryption, markSupportOf, type ToolContext } from "../../runtime/api/marks.ts";
+import { markSupportOf, type ToolContext } from "../../runtime/api/marks.ts";
 import type { PublishContext } from "../../runtime/api/plugin.ts";
+import type { TextEncryption } from "../../runtime/api/text_encryption.ts";
 import { toDependencyError } from "../../runtime/delivery/outage.ts";
 import type { HandlerOutput } from "./record_format.ts";
 import { stringifyStored } from "./record_json.ts";
@@ -34,7 +35,7 @@ export interface Refusals {
 export class Sealer {
   readonly #client: ClientInternals;
   readonly #ctx: MessageContext;
-  readonly #encryption: Encryption;
+  readonly #encryption: TextEncryption;
   readonly #payload: JsonObject;
   readonly #refusals: Refusals;
   readonly #inHandlerContext: ReturnType<typeof captureAsyncContext> = captureAsyncContext();
@@ -44,7 +45,7 @@ export class Sealer {
   constructor(
     client: ClientInternals,
     ctx: MessageContext,
-    encryption: Encryption,
+    encryption: TextEncryption,
     refusals: Refusals,
   ) {
     this.#client = client;

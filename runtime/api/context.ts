@@ -26,7 +26,7 @@ import { tickIn } from "../../internal/util/tick_meta.ts";
 import { callAsPromise } from "../../internal/util/timeouts.ts";
 import { activeContext, ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
-import type { Encryption } from "./marks.ts";
+import type { TextEncryption } from "./text_encryption.ts";
 
 /**
  * The context that a handler gets with each message: its metadata, an abort signal and `publish`.
@@ -131,7 +131,7 @@ export interface ErrorRedactor {
   /** Returns the personal values, so that they can be redacted from the error of a whole batch. */
   values(): readonly unknown[];
   /** Set if whatever a job's handler makes of these values must be encrypted, by this plugin. */
-  readonly encryption?: Encryption | undefined;
+  readonly encryption?: TextEncryption | undefined;
 }
 
 /**
@@ -398,7 +398,7 @@ export class MessageContext implements HandlerContext {
   }
 
   /** The plugin that must encrypt a job's result, because the message has marked values. */
-  get "~encryption"(): Encryption | undefined {
+  get "~encryption"(): TextEncryption | undefined {
     return this.#parts.errorRedactors.find(({ encryption }) => encryption)?.encryption;
   }
 

@@ -16,6 +16,7 @@ import { BabelQueueError, DecryptError } from "../../core/errors.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import type { MessageDefinition, StandardSchema } from "./message.ts";
 import { MARK_ROLE, type Plugin, type PublishChange, type PublishContext } from "./plugin.ts";
+import type { TextEncryption } from "./text_encryption.ts";
 
 /** The keyword that marks personal data. */
 export const MARK = "x-gdpr-sensitive";
@@ -40,9 +41,7 @@ export interface MarkRole {
  *
  * @internal Exported for the packages of this library.
  */
-export interface Encryption {
-  /** False if the plugin only decrypts, and so has no `publish` hook. */
-  readonly encrypts: boolean;
+export interface Encryption extends TextEncryption {
   /** Returns false if the plugin certainly has no schema for the URN. It asks no provider. */
   mayKnow(urn: string): boolean;
   /** Returns true if a schema has a mark. It finds more marks than the client's own search. */
@@ -65,14 +64,6 @@ export interface Encryption {
    * @param exact The message's data with exact numbers, whose literals the ciphertexts keep.
    */
   encrypt(message: PublishContext, exact?: JsonObject): Promise<PublishChange | undefined>;
-  /**
-   * Encrypts a job's result or progress. It throws `DependencyError` in an outage.
-   *
-   * @param nowMs The time by `Clock.elapsed`.
-   */
-  encryptText(text: string, nowMs: number): Promise<string>;
-  /** Reverses `encryptText`. It throws `DependencyError` in an outage. */
-  decryptText(ciphertext: string): Promise<string>;
   /**
    * Returns a decrypted copy, in which each decrypted number is an exact number, and a function
    * that removes the decrypted values from an error. Returns `undefined` if the URN has no marks.

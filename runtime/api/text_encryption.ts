@@ -1,0 +1,23 @@
+/**
+ * Defines the part of a `gdpr` plugin that jobs use. `marks.ts` has the rest.
+ *
+ * @module
+ */
+
+/**
+ * Encrypts a job's result or progress.
+ *
+ * @internal Exported for the packages of this library.
+ */
+export interface TextEncryption {
+  /** False if the plugin only decrypts messages, and so has no `publish` hook. */
+  readonly encrypts: boolean;
+  /**
+   * Returns the ciphertext. It throws `DependencyError` in an outage.
+   *
+   * @param nowMs The time by `Clock.elapsed`.
+   */
+  encryptText(text: string, nowMs: number): Promise<string>;
+  /** Reverses `encryptText`. It throws `DependencyError` in an outage. */
+  decryptText(ciphertext: string): Promise<string>;
+}

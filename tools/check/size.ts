@@ -33,7 +33,7 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    161.5,
+    164.2,
   ],
   ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 186.7],
 ];

@@ -18,6 +18,8 @@ export class FieldChecks {
   readonly #unseenFields: Set<Condition>;
   /** The gaps that single messages have caused in the current search, by place and text. */
   readonly #messageGaps: Map<string, ErasureGap> = new Map();
+  /** Where a message has the id, although the filter's field has another value. */
+  #rivalPath: string | undefined;
   #hasSeenData = false;
   #hasSeenUrn = false;
   #hasSeenCustomer = false;
@@ -48,15 +50,19 @@ export class FieldChecks {
     this.#hasSeenCustomer ||= unmatched.length === 0;
     if (!this.#customer.hasUrnOf(message)) return;
     this.#hasSeenUrn = true;
-    if (unmatched.length === 0 || unmatched.some(({ hasOtherId }) => hasOtherId)) return;
+    if (unmatched.length === 0) return;
+    if (unmatched.some(({ hasOtherId }) => hasOtherId)) {
+      if (!this.#hasSeenCustomer) this.#rivalPath ??= findRelatedPaths(data, unmatched);
+      return;
+    }
     const encryptedPath = unmatched.find(({ encryptedPath }) => encryptedPath)?.encryptedPath;
     if (encryptedPath !== undefined) {
       const text = `data.${encryptedPath} looks encrypted, and a filter sees only its ciphertext`;
       return this.#add(queueGap(message.queue, "wrongField", text, "Erase by an unencrypted id."));
     }
-    const paths = unmatched.map(({ condition }) => findRelatedPath(data, condition));
-    if (paths.includes(undefined)) return;
-    const text = `some messages have the id in ${paths.join(" and ")} instead`;
+    const paths = findRelatedPaths(data, unmatched);
+    if (paths === undefined) return;
+    const text = `some messages have the id in ${paths} instead`;
     this.#add(queueGap(message.queue, "wrongField", text, "Erase by that field too."));
   }
 
@@ -66,6 +72,10 @@ export class FieldChecks {
     );
     if (this.#hasSeenCustomer && !this.#hasSeenUrn) {
       texts.push("the customer has messages, but no message has that URN");
+    }
+    // If the filter matches, the other field has another meaning, such as `referringCustomer`.
+    if (!this.#hasSeenCustomer && this.#rivalPath !== undefined) {
+      texts.push(`nothing matches, but some messages have the id in ${this.#rivalPath}`);
     }
     const filterGaps = (this.#hasSeenTag ? [] : texts).map((text): ErasureGap => ({
       place: "the filter",
@@ -92,6 +102,12 @@ export class FieldChecks {
   #add(gap: ErasureGap): void {
     this.#messageGaps.set(`${gap.place} ${gap.text}`, gap);
   }
+}
+
+/** Names a related field for each reading, or returns undefined if one has none. */
+function findRelatedPaths(data: unknown, readings: readonly FieldReading[]): string | undefined {
+  const paths = readings.map(({ condition }) => findRelatedPath(data, condition));
+  return paths.includes(undefined) ? undefined : paths.join(" and ");
 }
 
 /** Finds the id in a field with a similar name, such as `order.customer_id` for `customer`. */

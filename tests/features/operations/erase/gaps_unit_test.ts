@@ -77,6 +77,15 @@ const FIELD_CASES: readonly { what: string; where?: string; data: JsonObject[]; 
     gap: /data\.order\.customer_id/,
   },
   {
+    what: "a field that has the customer's name instead of the id",
+    data: [{ customer: "Ada", customerId: 4711 }],
+    gap: /data\.customerId/,
+  },
+  {
+    what: "another customer's message that refers to the erased one",
+    data: [{ customer: 8, referringCustomer: 4711 }, { customer: 4711 }],
+  },
+  {
     what: "the id inside the field",
     data: [{ customer: 8 }, { customer: { id: "4711" } }],
     gap: /data\.customer\.id/,

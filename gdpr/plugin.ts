@@ -40,6 +40,7 @@ import { callable, checkOptions, flag } from "../internal/util/option_checks.ts"
 import type { Cipher } from "./cipher.ts";
 import { CallSlots } from "./call_slots.ts";
 import { PublishTurns } from "./publish_turns.ts";
+import { redact } from "./redact.ts";
 import { deepCopy } from "./copy.ts";
 import { isMarked } from "./definition_marks.ts";
 import { createErrorCleaner } from "./delivery_errors.ts";
@@ -352,6 +353,8 @@ export function gdpr(
       outageAwareCipher.encryptOutput(new TextEncoder().encode(text), nowMs),
     decryptText: async (ciphertext) =>
       new TextDecoder().decode(await outageAwareCipher.forMessage().decrypt(ciphertext)),
+    // No schema declares an output's names, so only one that looks like a field's name is public.
+    redactOutputs: (error, outputs) => redact(error, outputs, (name) => /^[a-z_]\w*$/.test(name)),
     decrypt: async (urn, data) => {
       const marks = await loadMarksToDecrypt(urn);
       if (marks?.root === undefined) return undefined;

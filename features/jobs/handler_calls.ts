@@ -84,11 +84,17 @@ export class HandlerCalls {
       : structuredClone(storedProgress);
     const jobContext = this.#toJobContext(ctx, run, checkedParts, lastProgress);
     if (run) run.hasStarted = true;
-    if (after && !run?.isParent) {
-      await this.#splitter.split(ctx, run, () => after(data, jobContext));
-      assertMayContinue(ctx, run!);
+    let output: HandlerOutput;
+    try {
+      if (after && !run?.isParent) {
+        await this.#splitter.split(ctx, run, () => after(data, jobContext));
+        assertMayContinue(ctx, run!);
+      }
+      output = this.#toOutput(await handler(data, jobContext), ctx, run);
+    } catch (error) {
+      // The worker redacts errors only if something was decrypted before this call.
+      throw ctx.redactError(error);
     }
-    const output = this.#toOutput(await handler(data, jobContext), ctx, run);
     if (run) run.handlerOutput = output;
     if (run?.hasLateProgress && !run.isCancelled) warnOfLateProgress(ctx);
     if (ctx["~run"].reason) throw ctx["~run"].reason;
@@ -155,9 +161,16 @@ export class HandlerCalls {
     });
   }
 
-  /** Whatever a handler makes of a decrypted value is personal data too. */
+  /** Whatever a handler makes of a decrypted value is personal data too, including an error. */
   #openerFor(ctx: MessageContext, run: JobRun): Opener {
-    return new Opener(this.#client, (encryption) => this.#startSealing(ctx, run, encryption));
+    const openedValues: unknown[] = [];
+    return new Opener(this.#client, (encryption, value) => {
+      openedValues.push(value);
+      if (openedValues.length > 1) return;
+      this.#startSealing(ctx, run, encryption);
+      const redact = (error: unknown): unknown => encryption.redactOutputs(error, openedValues);
+      ctx.cleanErrors(Object.assign(redact, { values: () => openedValues }));
+    });
   }
 
   /**

@@ -20,20 +20,22 @@ const MAX_CONCURRENT_OPENS = 32;
 const LOCKED_RESULT = {
   name: DecryptError.bqName,
   message: "The result is encrypted, and this client cannot decrypt it. Add gdpr() with the " +
-    "key of the job's worker",
+    "key of the job's worker, and a cipher that finds the key from the ciphertext alone",
 } as const;
 
 export function hasLockedResult({ error }: JobStatus): boolean {
   return error?.name === LOCKED_RESULT.name && error.message === LOCKED_RESULT.message;
 }
 
+/** Called for each value that is decrypted. */
+type OnOpened = (encryption: Encryption, value: unknown) => void;
+
 /** Opens values for one reader. Its methods reject with `DependencyError` in a key service's outage. */
 export class Opener {
   readonly #client: ClientInternals;
-  readonly #onOpened: ((encryption: Encryption) => void) | undefined;
+  readonly #onOpened: OnOpened | undefined;
 
-  /** @param onOpened Called for each value that is decrypted. */
-  constructor(client: ClientInternals, onOpened?: (encryption: Encryption) => void) {
+  constructor(client: ClientInternals, onOpened?: OnOpened) {
     this.#client = client;
     this.#onOpened = onOpened;
   }
@@ -72,7 +74,7 @@ export class Opener {
     for (const encryption of markSupportOf(this.#client.plugins(), "").encryptions) {
       try {
         const opened = parseStored(await encryption.decryptText(value.ciphertext));
-        this.#onOpened?.(encryption);
+        this.#onOpened?.(encryption, opened);
         return opened;
       } catch (error) {
         if (codeOf(error) === "dependency") outage = error;

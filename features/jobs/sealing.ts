@@ -17,7 +17,7 @@ import { captureAsyncContext } from "../../internal/util/async_context.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
 import { markSupportOf, type ToolContext } from "../../runtime/api/marks.ts";
-import type { PublishContext } from "../../runtime/api/plugin.ts";
+import type { Plugin, PublishContext } from "../../runtime/api/plugin.ts";
 import type { TextEncryption } from "../../runtime/api/text_encryption.ts";
 import { toDependencyError } from "../../runtime/delivery/outage.ts";
 import type { HandlerOutput } from "./record_format.ts";
@@ -93,12 +93,16 @@ export class Sealer {
       encryption.encryptText(text, this.#client.clock.elapsed());
     // A plugin that only decrypts has no `publish` hook.
     if (!encryption.encrypts) return await encrypt();
-    const plugin = this.#client.plugins().find((plugin) =>
-      markSupportOf([plugin], "").encryptions[0] === encryption
-    );
+    const encryptionOf = (plugin: Plugin): unknown => markSupportOf([plugin], "").encryptions[0];
+    const plugins = this.#client.plugins();
+    // A wrapper that chooses among several `gdpr` plugins has the role of only one of them.
+    const plugin = plugins.find((plugin) => encryptionOf(plugin) === encryption) ??
+      plugins.find(encryptionOf);
     let ciphertext: string | undefined;
     const tool: ToolContext<undefined> = {
-      "~tool": async () => void (ciphertext = await encrypt()),
+      async "~tool"(chosen): Promise<undefined> {
+        if (chosen === encryption) ciphertext = await encrypt();
+      },
     };
     await plugin?.publish?.({ ...this.#toPublishContext(), ...tool }, () => Promise.resolve(""));
     if (ciphertext !== undefined) return ciphertext;

@@ -20,4 +20,6 @@ export interface TextEncryption {
   encryptText(text: string, nowMs: number): Promise<string>;
   /** Reverses `encryptText`. It throws `DependencyError` in an outage. */
   decryptText(ciphertext: string): Promise<string>;
+  /** Returns an error without its quotes of decrypted results or progress. */
+  redactOutputs(error: unknown, outputs: readonly unknown[]): unknown;
 }

@@ -136,6 +136,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "api/publish_options.ts",
     "api/rate_limit_store.ts",
     "api/repeated_plugins.ts",
+    "api/text_encryption.ts",
     "api/retry.ts",
     "api/router.ts",
     "api/run_options.ts",

@@ -184,6 +184,37 @@ testMarked(
   },
 );
 
+testMarked("a parent's error loses its quotes of a part's encrypted result", async (fixture) => {
+  const { jobs } = fixture;
+  jobs.handle(JOB, ({ email }) => ({ mailbox: email })).handle(DOCUMENT, async (_, ctx) => {
+    const [part] = await ctx.parts<{ mailbox: string }>();
+    throw new NonRetriableError(`no such mailbox: ${part!.result!.mailbox}`);
+  });
+  const id = await jobs.publish(DOCUMENT, {}, { after: [{ message: JOB, data: MARKED }] });
+  await work(fixture);
+
+  assert.equal((await jobs.status(id))!.error!.message, "no such mailbox: [redacted]");
+  assert.doesNotMatch(await storedText(fixture), /ada@/);
+});
+
+test("a result gets the key of the gdpr plugin that a wrapper chooses", () =>
+  withJobs({}, async (fixture) => {
+    const eu = gdpr({ schemas, cipher: cipherOf(() => "eu") });
+    const us = gdpr({ schemas, cipher: cipherOf(() => "us") });
+    const pluginOf = (data: unknown) => Object(data).region === "eu" ? eu : us;
+    fixture.bq.use({
+      ...eu,
+      publish: (message, next) => pluginOf(message.data).publish!(message, next),
+      handle: (ctx, next) => pluginOf(ctx.data).handle!(ctx, next),
+    });
+    fixture.jobs.handle(JOB, ({ email }) => email);
+    const id = await fixture.jobs.publish(JOB, { ...MARKED, region: "us" });
+    await work(fixture);
+
+    assert.match(await storedText(fixture), /"result":"us:/);
+    assert.equal(await fixture.jobs.result(id), EMAIL);
+  }));
+
 testMarked(
   "a part is unreadable for older workers only until its parent is done",
   async (fixture) => {

@@ -34,14 +34,14 @@ const CALLS_WITHOUT_TRANSACTION = [
 for (const { call, args } of CALLS_WITHOUT_TRANSACTION) {
   test(`${call} says that the transaction must come first`, () =>
     withClient({}, async ({ bq }) => {
-      const outbox = new Outbox(bq, postgresStore()) as Untyped;
+      const outbox = new Outbox(bq, postgresStore()) as unknown as Untyped;
       await assert.rejects(outbox.publish(...args), TRANSACTION_MUST_BE_FIRST);
     }));
 }
 
 test("write(envelope) says that the transaction must come first", () =>
   withClient({}, ({ bq }) => {
-    const outbox = new Outbox(bq, postgresStore()) as Untyped;
+    const outbox = new Outbox(bq, postgresStore()) as unknown as Untyped;
     assert.throws(() => outbox.write(EnvelopeCodec.make(URN, {})), {
       code: "invalid_envelope",
       message: /first argument must be .* transaction.*write\(transaction, envelope\)$/,
@@ -51,7 +51,7 @@ test("write(envelope) says that the transaction must come first", () =>
 
 test("publish() rejects a transaction that is undefined", () =>
   withClient({}, async ({ bq }) => {
-    const outbox = new Outbox(bq, postgresStore()) as Untyped;
+    const outbox = new Outbox(bq, postgresStore()) as unknown as Untyped;
     await assert.rejects(outbox.publish(undefined, URN, {}), {
       code: "invalid_option",
       message: /transaction .*: it is undefined/,
@@ -60,13 +60,13 @@ test("publish() rejects a transaction that is undefined", () =>
 
 test("publish() asks for a URN if none of its arguments is a message", () =>
   withClient({}, async ({ bq }) => {
-    const outbox = new Outbox(bq, postgresStore()) as Untyped;
+    const outbox = new Outbox(bq, postgresStore()) as unknown as Untyped;
     await assert.rejects(outbox.publish({}, {}, {}), /the message must be a URN/);
   }));
 
 test("statement() with a transaction says that it takes none", () =>
   withClient({}, async ({ bq }) => {
-    const outbox = new Outbox(bq, postgresStore()) as Untyped;
+    const outbox = new Outbox(bq, postgresStore()) as unknown as Untyped;
     await assert.rejects(outbox.statement({}, URN, { order_id: 1 }), {
       code: "invalid_option",
       message: /takes no transaction/,

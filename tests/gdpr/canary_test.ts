@@ -45,14 +45,11 @@ for (const setup of SETUPS) {
         await useFeatures(service);
 
         const companion = setup.companion === "Redis" ? redis : postgres;
-        assertNoLeak("commands", await collectCommandOutput(service), [
-          ...MESSAGE_PARTS,
-          "progress",
-        ]);
-        assertNoLeak("pages", await crawlInspector(service), [...MESSAGE_PARTS, "progress"]);
+        assertNoLeak("commands", await collectCommandOutput(service), MESSAGE_PARTS);
+        assertNoLeak("pages", await crawlInspector(service), MESSAGE_PARTS);
         assertNoLeak("Redis", redis.recorded(), MESSAGE_PARTS);
         assertNoLeak("PostgreSQL", postgres.recorded(), [...MESSAGE_PARTS, "key"]);
-        assertNoLeak("companion", companion.recorded(), ["result", "progress"]);
+        assertNoLeak("companion", companion.recorded(), ["jobUrn"]);
         assertNoLeak("logs", service.logs.join("\n"), ["id", "unmarked"]);
         assertNoLeak("events", dump(service.events), ["id", "unmarked"]);
         assertNoLeak("rejections", dump(service.rejections), ["unmarked"]);

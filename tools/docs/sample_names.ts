@@ -19,6 +19,7 @@ import type * as redisPackage from "@bq/redis";
 import type * as sqsPackage from "@bq/sqs";
 import type { Cron as Croner } from "croner";
 import type { Redis } from "ioredis";
+import type { Pool } from "pg";
 
 // Exports of this library, for short samples that omit their imports.
 export declare const BabelQueue: typeof core.BabelQueue;
@@ -48,6 +49,7 @@ export declare const OrderCreated: core.MessageDefinition<
   { order_id: number; sku: string }
 >;
 export declare const schemas: SchemaProvider;
+export declare const pool: Pool;
 export declare const replayKeys: Record<string, string>;
 /** The reader's own Redis client. */
 export declare const mine: { sendRaw(args: readonly unknown[]): Promise<redisPackage.RedisReply> };

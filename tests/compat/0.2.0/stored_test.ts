@@ -144,7 +144,9 @@ test("the tables of 0.2.0 open on PostgreSQL", async () => {
   const sql = postgres(database.url, { onnotice: () => {} });
   try {
     await sql.unsafe(file("postgres.sql"));
-    await outboxRows("postgres", postgresStore(sql), sql, file("postgres.sql"));
+    const connection = await sql.reserve();
+    await outboxRows("postgres", postgresStore(sql), connection, file("postgres.sql"))
+      .finally(() => connection.release());
     await marks("postgres", sqlStore(postgresExecutor(sql)), ["expired", "claim-over"]);
   } finally {
     await sql.end();

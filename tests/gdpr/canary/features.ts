@@ -71,8 +71,8 @@ class Features {
     }, { maxSize: 2, maxWaitMs: 10_000, maxAttempts: 1 });
     service.jobs.handle(Report, async (data, ctx) => {
       this.#assertDecryptedAndRecord(data);
-      await ctx.progress(READABLE.progress);
-      if (data.scenario === "good-part") return READABLE.result;
+      await ctx.progress(data.name);
+      if (data.scenario === "good-part") return data.email;
       throw new Error(errorAbout(data).message, { cause: errorAbout(data) });
     }, { allowFailedParts: true });
   }
@@ -168,10 +168,10 @@ class Features {
     await this.#waitForDeadLetters("erased", 1);
     const records = async (): Promise<string> =>
       JSON.stringify([await jobs.status("erased"), await jobs.parts("erased")]);
-    assert.match(await records(), /readable-result/);
+    assert.match(await records(), /zqcanary/);
     await command("dlq drop users.dlq --where data.scenario:erased --yes");
     await eventually(() => jobs.erase("erased"));
-    assert.doesNotMatch(await records(), /readable-/);
+    assert.doesNotMatch(await records(), /zq/i);
   }
 
   #assertDecryptedAndRecord({ scenario, email }: User): void {

@@ -27,9 +27,8 @@ export const READABLE = {
   header: "readable-header",
   unmarked: "readable-unmarked",
   undeclared: "readable-undeclared",
-  result: "readable-result",
-  progress: "readable-progress",
   urn: "urn:babel:users:created",
+  jobUrn: "urn:babel:users:report",
 } as const;
 
 /** A kind of readable data. */

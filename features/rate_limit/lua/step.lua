@@ -3,13 +3,15 @@
 -- KEYS    1 a hash. The fields numbered `first` to `last` are the entries, each of the form
 --         "<expiry in ms> <starts>". `used` is the sum of their starts, and `paused` is when a
 --         pause ends.
--- ARGV    the `Step`: count, max, perMs, grainMs, pauseMs
--- Returns the grant's `taken`, `left` and `waitMs`. If `left` is 0, it adds the starts that remain
---         for after a pause.
+--         2 optionally, a sorted set of the windows' names, scored by their ends. The hash then
+--         has no expiry, because a full server would evict it. The caller deletes ended windows.
+-- ARGV    the `Step`: count, max, perMs, grainMs, pauseMs. With a second key, the window's name.
+-- Returns the grant's `taken`, `left` and `waitMs`, and the starts that remain for after a pause.
+--         Once 100 windows have ended, it adds the time and their names.
 -- Atomic  One HSET makes the whole change. A full server refuses only a script's first write, so
 --         an HDEL that deletes nothing goes first.
 
-local key = KEYS[1]
+local key, window_ends = KEYS[1], KEYS[2]
 local count, max, per = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
 local grain, pause = tonumber(ARGV[4]), tonumber(ARGV[5])
 
@@ -18,6 +20,7 @@ local grain, pause = tonumber(ARGV[4]), tonumber(ARGV[5])
 local now
 local expiry = redis.pcall('PEXPIRETIME', key)
 if expiry == -2 and count == 0 and pause == 0 then return { 0, max, 0 } end
+local was_permanent = expiry == -1
 if expiry == -2 or expiry == -1 then
   redis.pcall('HDEL', key, '')
   if expiry == -2 then redis.call('HSET', key, 'used', 0) end
@@ -26,6 +29,7 @@ if expiry == -2 or expiry == -1 then
 end
 if type(expiry) == 'number' then
   now = expiry - redis.call('PTTL', key)
+  if was_permanent and window_ends then redis.pcall('PERSIST', key) end
 else
   local time = redis.pcall('TIME')
   if not time[1] then
@@ -53,6 +57,7 @@ end
 if pause > 0 then paused = math.max(paused, now + 1 + pause) end
 local taken = paused > now and 0 or math.max(0, math.min(count, max - used))
 
+local ended
 if taken > 0 or pause > 0 then
   local ends, starts, newest = 0, 0, {}
   if first <= last then ends, starts = entry(last) end
@@ -65,12 +70,17 @@ if taken > 0 or pause > 0 then
   redis.call('HSET', key, 'first', first, 'last', last, 'used', used, 'paused', paused, unpack(newest))
   for at = oldest, first - 1 do redis.call('HDEL', key, at) end
   redis.call('PEXPIREAT', key, math.max(ends, paused))
+  local added = window_ends and redis.pcall('ZADD', window_ends, math.max(ends, paused), ARGV[6])
+  if type(added) == 'number' then redis.pcall('PERSIST', key) end
+  if added == 1 and redis.call('ZCOUNT', window_ends, '-inf', now) >= 100 then
+    ended = { now, redis.call('ZRANGEBYSCORE', window_ends, '-inf', now, 'LIMIT', 0, 100) }
+  end
 end
 
-if paused <= now and used < max then return { taken, max - used, 0 } end
+if paused <= now and used < max then return { taken, max - used, 0, 0, ended } end
 local free, unused = paused, max - used
 while used >= max do
   local ends, starts = entry(first)
   first, used, free = first + 1, used - starts, math.max(free, ends)
 end
-return { taken, 0, free - now, unused }
+return { taken, 0, free - now, unused, ended }

@@ -128,6 +128,53 @@ test("without PEXPIRETIME, as on Redis 6, the error asks for +time, which cures 
   assert.equal(await take("-pexpiretime +time"), 1);
 }, { ignore: noRedis });
 
+test("a window in Redis has no expiry, so that a full server cannot evict it", async () => {
+  const [admin, { store }] = [
+    new Redis(redis().url),
+    createStore(await createRedisUser(ACL_RULES)),
+  ];
+  const name = tableName();
+  const take = (count: number) => store.rateLimits().take(name, { count, max: 2, perMs: HOUR_MS });
+  try {
+    // Release 0.19.0 stores the same fields, but with an expiry.
+    const key = `{bq:companion}:rate:${name}`;
+    await admin.hset(key, { first: 1, last: 1, used: 1, 1: `${Date.now() + HOUR_MS} 1` });
+    await admin.pexpire(key, HOUR_MS);
+    for (const [count, taken] of [[2, 1], [0, 0], [1, 0]] as const) {
+      assert.equal((await take(count)).taken, taken);
+      assert.equal(await admin.pttl(key), -1);
+    }
+  } finally {
+    admin.disconnect();
+    await store.close();
+  }
+}, { ignore: noRedis });
+
+test("ended windows in Redis are deleted, apart from one that 0.19.0 has renewed", async () => {
+  const [admin, { store }] = [
+    new Redis(redis().url),
+    createStore(await createRedisUser(ACL_RULES)),
+  ];
+  const prefix = tableName();
+  const take = (name: string, perMs: number) =>
+    store.rateLimits().take(`${prefix}/${name}`, { count: 1, max: 1, perMs });
+  const keyOf = (name: string): string => `{bq:companion}:rate:${prefix}/${name}`;
+  try {
+    await take("renewed", 1);
+    await admin.pexpire(keyOf("renewed"), HOUR_MS);
+    await take("running", HOUR_MS);
+    for (let n = 0; n < 100; n++) await take(`ended-${n}`, 1);
+    await eventually(async () => {
+      await take(crypto.randomUUID(), HOUR_MS);
+      assert.ok((await admin.keys(keyOf("ended-*"))).length < 10);
+    });
+    assert.equal(await admin.exists(keyOf("renewed"), keyOf("running")), 2);
+  } finally {
+    admin.disconnect();
+    await store.close();
+  }
+}, { ignore: noRedis });
+
 test("a pause times out by the client's clock while Redis is unreachable", async () => {
   const [proxy, clock] = [await startProxy(redis().port), fakeClock()];
   proxy.refuse();

@@ -36,6 +36,8 @@ export interface CompanionKeys {
   readonly workerExpiries: string;
   /** A hash from the name of a paused queue to the details of the pause. */
   readonly pauses: string;
+  /** A sorted set of the shared rate limits' names, scored by the end of their windows. */
+  readonly rateEnds: string;
   /** A sorted set of a queue's timer ids, scored by due time. */
   due(queue: string): string;
   /** A sorted set of a queue's per-minute counts, as `<minute> <handled> <failed>`, by minute. */
@@ -56,6 +58,7 @@ export function companionKeys(prefix: string): CompanionKeys {
     workers: `${base}workers`,
     workerExpiries: `${base}worker_ends`,
     pauses: `${base}pauses`,
+    rateEnds: `${base}rate_ends`,
     due: (queue) => `${base}due:${queue}`,
     minutes: (queue) => `${base}minutes:${queue}`,
     counter: (key) => `${base}counter:${key}`,

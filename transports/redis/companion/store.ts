@@ -47,11 +47,17 @@ import * as scripts from "./lua/scripts.ts";
 /** Keys for minute counts, counters and worker rows expire this long after `KEPT_MS` (one day). */
 const GRACE_MS = 60_000;
 
+/** How long a sweep of rate limit windows counts as being under way. */
+const REPEAT_SWEEP_AFTER_MS = 1_000;
+
 /** In place of a due time, an expiry time or an amount, tells a script to remove the entry. */
 const REMOVE = "";
 
 /** In place of a swap's expected head, tells `put.lua` that the timer must not exist. */
 const MUST_NOT_EXIST = "";
+
+/** The last member of a reply of `step.lua`. */
+type EndedWindows = readonly [nowMs: RedisReply, names: readonly RedisReply[]];
 
 /** The arguments of one condition of `put.lua`. */
 type Condition = readonly [id: string, text: string, timerCount: number];
@@ -71,6 +77,7 @@ export abstract class ScriptStore implements CompanionStore {
   readonly processName: string | undefined = processName();
   readonly "~waitsForReplicas": boolean;
   protected readonly keys: CompanionKeys;
+  #lastSweep: { readonly firstName: string; readonly atMs: number } | undefined;
 
   /** @param minReplicas The number of replicas that `run` awaits after a `confirmed` call. */
   constructor(keyPrefix: string, minReplicas: number = 0) {
@@ -308,10 +315,25 @@ export abstract class ScriptStore implements CompanionStore {
 
   rateLimits(clock?: Clock): RateLimitStore {
     // A step that is sent twice only wastes starts, so it is an `ordinary` call.
-    const applyStep = stepByScript<AbortSignal>((script, name, args, signal) =>
-      this.run({ script, keys: [this.keys.rate(name)], args }, signal)
-    );
+    const applyStep = stepByScript<AbortSignal>(async (script, name, args, signal) => {
+      const keys = [this.keys.rate(name), this.keys.rateEnds];
+      const reply = await this.#runList({ script, keys, args: [...args, name] }, signal);
+      const [, , , , ended] = reply;
+      if (ended) this.#sweepWindows(ended as EndedWindows, signal);
+      return reply;
+    });
     return companionRateStore(applyStep, clock);
+  }
+
+  /** Deletes the ended windows of rate limits. After a failure, a later step lists them again. */
+  #sweepWindows([time, listed]: EndedWindows, signal: AbortSignal): void {
+    const [atMs, names] = [Number(time), listed.map(replyText)];
+    const last = this.#lastSweep;
+    // Concurrent steps list the same windows.
+    if (last && last.firstName === names[0] && atMs - last.atMs < REPEAT_SWEEP_AFTER_MS) return;
+    this.#lastSweep = { firstName: names[0]!, atMs };
+    const keys = [this.keys.rateEnds, ...names.map(this.keys.rate)];
+    this.run({ script: scripts.SWEEP, keys, args: [`${atMs}`, ...names] }, signal).catch(() => {});
   }
 
   /** Gives timers a new due time, or removes them if `newDueAt` is `REMOVE`. */

@@ -126,7 +126,7 @@ export class Line {
     this.hasWaiting = lowestDueAt !== undefined && lowestDueAt < CLAIMED_OFFSET;
     const expiredUpTo = CLAIMED_OFFSET + this.#parts.host.clock.now();
     this.hasExpiredClaim = !this.hasWaiting && (lowestDueAt ?? Infinity) <= expiredUpTo;
-    this.rounds.observe(this.hasWaiting ? lowestDueAt : undefined);
+    this.rounds.observe(this.hasWaiting ? lowestDueAt : undefined, this.isActive);
     this.#hasWarnedFull &&= this.isActive;
   }
 

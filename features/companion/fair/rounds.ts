@@ -35,12 +35,17 @@ export class Rounds {
     return this.#head;
   }
 
-  /** Records the head that the store has reported. `undefined` means that no message is waiting. */
-  observe(head: number | undefined): void {
+  /**
+   * Records the head that the store has reported. `undefined` means that no message is waiting.
+   *
+   * @param isActive False if the line has no claimed entries either. Only then does its numbering
+   *   restart, because claimed entries may be put back under their old numbers.
+   */
+  observe(head: number | undefined, isActive: boolean): void {
     if (head === undefined) this.#lastRounds.clear();
     else this.#roundsPassed += Math.max(0, head - this.#head);
     if (head !== this.#head) this.#newKeysAtHead = 0;
-    this.#head = head ?? FIRST_ROUND;
+    this.#head = head ?? (isActive ? this.#head : FIRST_ROUND);
     if (this.#lastRounds.size < this.#pruneAtSize) return;
     for (const [key, lastRound] of this.#lastRounds) {
       if (lastRound < this.#roundsPassed) this.#lastRounds.delete(key);

@@ -129,3 +129,17 @@ for (
     assert.deepEqual({ messages, bytes, released }, { messages: 3, bytes: 30, released: 1 });
   });
 }
+
+test("the line's numbering restarts when it is empty, but not while entries are claimed", async () => {
+  const { store, lineOfWorker } = setUp();
+  const line = lineOfWorker();
+  const firstRound = line.rounds.head;
+  await store.put([entryIn(line, "a", firstRound + 420)]);
+  line.observe(firstRound + 420);
+  const claimed = await line.claim(1);
+  assert.equal(line.rounds.head, firstRound + 420);
+
+  await line.remove(claimed);
+  await line.claim(1);
+  assert.equal(line.rounds.head, firstRound);
+});

@@ -87,8 +87,10 @@ export class HandlerCalls {
     let output: HandlerOutput;
     try {
       if (after && !run?.isParent) {
+        ctx["~run"].isSplitting = true;
         await this.#splitter.split(ctx, run, () => after(data, jobContext));
         assertMayContinue(ctx, run!);
+        ctx["~run"].isSplitting = false;
       }
       output = this.#toOutput(await handler(data, jobContext), ctx, run);
     } catch (error) {

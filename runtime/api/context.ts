@@ -211,6 +211,7 @@ export interface ContextParts {
     hasMark: boolean;
     wasSkippedByMark: boolean;
     isListingParts: boolean;
+    isSplitting: boolean;
     hasSharedKey: boolean;
     wasSignalRead: boolean;
     unfinishedTransactions: number;

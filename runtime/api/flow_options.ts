@@ -199,10 +199,6 @@ export interface FlowOptions {
    * Limits how many messages start in a period, as in `{ max: 10, perMs: 1_000 }`. With a list, all
    * of its limits apply. Unless it is `shared`, a limit applies to each client separately.
    *
-   * If you cancel a key's waiting jobs or drop its timers, new messages over the limit are still
-   * delayed as if that backlog existed. To fix this, restart the queue's workers, and then run `bq
-   * timers now` for that key.
-   *
    * @default {no limit}
    */
   readonly rateLimit?: RateLimitOptions | readonly RateLimitOptions[];
@@ -222,6 +218,8 @@ export interface Flow {
   readonly shared: SharedCaps | undefined;
   readonly rateLimits: readonly RateLimitOptions[];
   readonly breaker: CircuitBreakerOptions | undefined;
+  /** For a queue in a `priority` without weights: all its queues, highest first. */
+  readonly strictOrder?: readonly string[] | undefined;
 }
 
 /** The default flow: one handler at a time, with no rate limit and no circuit breaker. */
@@ -258,16 +256,40 @@ export function resolveFlow(
         "'shared' here, or set it only for the runs that need it",
     );
   }
+  const rateLimits = rateLimit === undefined ? base.rateLimits : parseRateLimits(rateLimit);
+  assertKeepsSharedLimits(rateLimits, base.rateLimits);
   return {
     concurrency: base.concurrency,
     byKey: base.byKey,
     shared: base.shared,
-    rateLimits: base.rateLimits,
+    rateLimits,
     breaker: base.breaker,
     ...parsed,
-    ...(rateLimit !== undefined && { rateLimits: parseRateLimits(rateLimit) }),
     ...(circuitBreaker !== undefined && { breaker: parseCircuitBreaker(circuitBreaker) }),
   };
+}
+
+/** Throws if `limits` would replace a shared limit by accident. An empty list lifts it on purpose. */
+function assertKeepsSharedLimits(
+  limits: readonly RateLimitOptions[],
+  replacedLimits: readonly RateLimitOptions[],
+): void {
+  const dropped = replacedLimits.find((replaced) =>
+    (replaced.shared || replaced.store) &&
+    !limits.some((limit) => hasSameCounter(limit, replaced) && !limit.store === !replaced.store)
+  );
+  if (dropped === undefined || limits.length === 0) return;
+  throw new BabelQueueError(
+    "invalid_option",
+    `Cannot set option 'rateLimit': it would replace the shared limit of ${dropped.max} per ` +
+      `${dropped.perMs} ms. Repeat that limit here in a list, or set it only for the queues that ` +
+      "need it",
+  );
+}
+
+/** Returns true if two limits of one queue count together, provided that they have one store. */
+function hasSameCounter(a: RateLimitOptions, b: RateLimitOptions): boolean {
+  return a.name === b.name && a.perMs === b.perMs && !a.shared === !b.shared && !a.key === !b.key;
 }
 
 /** Throws if `concurrency` needs keys, but there is no key function and the broker has no keys. */
@@ -456,8 +478,7 @@ function parseRateLimits(
     }
     // Two limits of one list must not share a counter. Keyed and unkeyed limits never do.
     const sharesCounter = (other: RateLimitOptions): boolean =>
-      other.name === limit.name && other.perMs === limit.perMs && other.store === limit.store &&
-      !other.shared === !limit.shared && !other.key === !limit.key;
+      hasSameCounter(other, limit) && other.store === limit.store;
     if (limits.slice(0, index).some(sharesCounter)) {
       refuseOption(`${prefix}name`, limit.name, "unique among the limits with the same 'perMs'");
     }

@@ -110,6 +110,12 @@ export function yieldLimitOf(queue: string, order: QueueOrder): RateLimitOptions
   return { ...limit, name: `${limit.name}>${queue}`, max: UNREACHABLE_MAX };
 }
 
+/** Returns the `perKey` that a queue shares with the others in `priority`, unless a cap is lower. */
+export function groupPerKeyOf({ flow, order }: ResolvedQueue): number | undefined {
+  const perKey = flow.byKey?.perKey ?? Infinity;
+  return order && perKey < (flow.shared?.perKey ?? Infinity) ? perKey : undefined;
+}
+
 function resolveOrder(priority: Priority, flow: Flow): QueueOrder {
   const queues = queueNamesOf(priority);
   for (const queue of queues) plainName("priority", queue);
@@ -145,7 +151,8 @@ function resolveMember(queue: string, own: FlowOptions, order: QueueOrder): Flow
   const higherQueues = order.queues.slice(0, order.queues.indexOf(queue));
   const yieldLimits = higherQueues.flatMap((higher) => yieldLimitOf(higher, order) ?? []);
   // These come first, because a start that another limit has granted is not given back.
-  return { ...flow, rateLimits: [...yieldLimits, ...flow.rateLimits] };
+  const rateLimits = [...yieldLimits, ...flow.rateLimits];
+  return { ...flow, rateLimits, strictOrder: order.weights ? undefined : order.queues };
 }
 
 /** Gives an error about one of a queue's own options that option's full name. */

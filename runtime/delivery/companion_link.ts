@@ -74,6 +74,8 @@ export interface CompanionWorker {
   isLimited(): boolean;
   /** Returns true while other workers hold every permit of the total cap, `shared.max`. */
   awaitsPermits(): boolean;
+  /** Tells a fair worker whether the messages of its busy keys can be moved to the companion. */
+  setMovesBusyKeys(isMoving: boolean): void;
   /** Returns the remaining time of a pause after a 429. Call it only during such a pause. */
   pauseLeftMs?(): number;
   /** Applies or lifts an operator's pause. */
@@ -215,8 +217,13 @@ export interface PermitHolder {
   isFull(key: CapKey): boolean;
   /** Takes an idle permit, if there is one, and returns the function that gives it back. */
   take(key: CapKey): (() => void) | undefined;
-  /** Announces how many messages wait for a permit of each cap. It replaces the last announcement. */
-  want(waiting: ReadonlyMap<CapKey, number>): void;
+  /**
+   * Announces how many messages wait for a permit of each cap. It replaces the last announcement.
+   *
+   * @param leaseMs The lease of the worker's messages. If the worker falls silent, it keeps its
+   *   permits for the longest lease that it has announced, because its handlers may still run.
+   */
+  want(waiting: ReadonlyMap<CapKey, number>, leaseMs: number): void;
   /** Returns every permit to the store as soon as it is idle. Resolves when the idle ones are back. */
   close(): Promise<void>;
 }

@@ -67,6 +67,8 @@ export class Run {
   wasSkippedByMark = false;
   /** True while a job's `after` runs. The message must not be marked before its handler has run. */
   isListingParts = false;
+  /** True if a job's run has ended in `after` or its split, without calling the handler. */
+  isSplitting = false;
   /** True if `idempotent` treats messages with other ids as duplicates of this one. */
   hasSharedKey = false;
   /** True once user code has read `ctx.signal`, and so may return early after an abort. */
@@ -101,6 +103,11 @@ export class Run {
     this.reachedHandlerBefore = previousRun !== undefined &&
       (previousRun.reachedHandler || previousRun.reachedHandlerBefore);
     this.startedAtMs = previousRun?.startedAtMs ?? 0;
+  }
+
+  /** True if the user's handler was called, so that the outcome tells of what it depends on. */
+  get hasCalledHandler(): boolean {
+    return this.reachedHandler && !this.isSplitting && !this.wasSkippedByMark;
   }
 
   /**

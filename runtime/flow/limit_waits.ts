@@ -14,8 +14,8 @@
  * `retry.maxLocalDelayMs`, and is then requeued. `bq timers now` cannot reach a delay on the
  * broker, as on `memory()`, Artemis, Pulsar's shared subscriptions and the Redis `zset` layout.
  *
- * A name's `ReturnSchedule` outlives a cancelled backlog. Until the worker restarts,
- * `bq timers now` therefore only postpones that key's messages further.
+ * A name's `ReturnSchedule` starts over when the worker meets a cancelled job. It outlives a backlog
+ * whose timers were dropped, because the worker never sees those messages again.
  *
  * @module
  */
@@ -48,6 +48,8 @@ interface ReturnSchedule {
   /** Its due time at the limit's steady pace. Earlier than `returnMs` if the limit has capacity. */
   readonly pacedMs: number;
   readonly returnMs: number;
+  /** The Unix time at which `giveUpTurns` last made the schedule start over. */
+  readonly resetAtMs: number;
 }
 
 /** The rate-limited deliveries of one worker. */
@@ -128,8 +130,24 @@ export class LimitWaits {
       previous && previous.returnMs > nowMs ? previous.pacedMs + stepMs : earliestPacedMs,
     );
     const returnMs = Math.max(pacedMs, nowMs + untilStartMs);
-    this.#returnSchedules.set(name, { pacedMs, returnMs });
+    const resetAtMs = previous?.resetAtMs ?? -Infinity;
+    this.#returnSchedules.set(name, { pacedMs, returnMs, resetAtMs });
     return returnMs - nowMs;
+  }
+
+  /**
+   * Lets the schedules of a cancelled job's counters start over, because the booked turns probably
+   * belong to its cancelled siblings. Those keep returning for hours, and must not send a new
+   * backlog away again and again. So only a job that was created after the last reset counts.
+   */
+  giveUpTurns({ delivery }: ActiveDelivery, counterNames: readonly string[]): void {
+    for (const name of counterNames) {
+      const schedule = this.#returnSchedules.get(name);
+      if (schedule === undefined) continue;
+      if ((projectionOf(delivery.body)?.createdAtMs ?? 0) <= schedule.resetAtMs) continue;
+      const resetAtMs = this.#env.clock.now();
+      this.#returnSchedules.set(name, { pacedMs: -Infinity, returnMs: -Infinity, resetAtMs });
+    }
   }
 
   /**

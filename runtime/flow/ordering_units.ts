@@ -52,6 +52,14 @@ export class OrderingUnits {
     return line?.[line.indexOf(active) + 1];
   }
 
+  /** Yields each unit that has a blocked delivery, if one of those ahead of it passes `test`. */
+  *blockedBy(test: (active: ActiveDelivery) => boolean): Iterable<string> {
+    for (const [unit, line] of this.#linesByUnit) {
+      const isBlocked = line.length > this.#maxConcurrent;
+      if (isBlocked && line.slice(0, this.#maxConcurrent).some(test)) yield unit!;
+    }
+  }
+
   /** Removes a delivery from its line, and returns the delivery that this unblocks, if any. */
   leave(active: ActiveDelivery): ActiveDelivery | undefined {
     const line = this.#lineOf(active);

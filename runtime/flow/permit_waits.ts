@@ -1,5 +1,6 @@
 /**
- * Gets a worker's deliveries their _permits_ under the option `concurrency.shared`.
+ * Gets a worker's deliveries their _permits_ under the option `concurrency.shared`, and under
+ * `perKey` if the queue is in `priority`.
  *
  * - A key's permit comes before a handler slot. Until it has one, a delivery is `awaitingPermit`,
  *   and others overtake it. With the permit it is _admitted_, and waits as `ready`.
@@ -16,11 +17,15 @@
 import type { Deadline } from "../../internal/util/deadlines.ts";
 import type { StallReason } from "../api/events.ts";
 import type { SharedCaps } from "../api/flow_options.ts";
+import { groupPerKeyOf } from "../api/queue_options.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { CapKey, CompanionLink, PermitHolder } from "../delivery/companion_link.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import { MAX_DEPENDENCY_WAIT_MS } from "../delivery/mode.ts";
 import { Permit, RunPermits } from "../delivery/permit.ts";
+
+/** How long a silent worker keeps its permits if its deliveries have no lease. */
+const DEFAULT_LEASE_MS = 90_000;
 
 /** What the permits need to know of their worker. */
 export interface PermitWaitsOwner {
@@ -43,6 +48,8 @@ export interface PermitBacklog {
   batchOf(active: ActiveDelivery): readonly ActiveDelivery[];
   /** Returns the number of deliveries in batches that are still filling. */
   gatheredCount(): number;
+  /** Returns the keys whose next delivery waits only for one that is running or being settled. */
+  keysAboutToAdvance(): Iterable<string>;
   /** Ends the wait for more members of every batch. */
   closeBatches(): void;
   /** Lets a delivery that has its permits go on. */
@@ -58,19 +65,24 @@ export class PermitWaits {
    * others take no room in the worker, which can therefore read past the keys at their caps.
    */
   expectedCount = 0;
-  /** Unset until the companion has loaded, which is before any message arrives. */
+  /** Unset until the worker runs and any companion has loaded, before a message arrives. */
   holder: PermitHolder | undefined;
   readonly #env: DeliveryEnvironment;
   readonly #caps: SharedCaps;
+  /** True if `perKey` counts in all queues of `priority`, so that it needs permits too. */
+  readonly #hasGroupKeyCap: boolean;
   readonly #owner: PermitWaitsOwner;
   readonly #backlog: PermitBacklog;
   readonly #waiting: Set<ActiveDelivery> = new Set();
   readonly #admitted: Set<ActiveDelivery> = new Set();
   #starvationTimer: Deadline | undefined;
+  /** The longest lease with which a delivery has arrived. */
+  #leaseMs = 0;
 
   constructor(env: DeliveryEnvironment, owner: PermitWaitsOwner, backlog: PermitBacklog) {
     this.#env = env;
-    this.#caps = env.flow.shared!;
+    this.#caps = env.flow.shared ?? {};
+    this.#hasGroupKeyCap = groupPerKeyOf(env) !== undefined;
     this.#owner = owner;
     this.#backlog = backlog;
   }
@@ -90,6 +102,12 @@ export class PermitWaits {
     const readyCount = this.#env.tally.ready.count - this.#backlog.gatheredCount();
     const waitingForTotal = this.#lacksTotal ? readyCount : 0;
     return { running: this.#owner.busySlots(), waiting: this.#waiting.size + waitingForTotal };
+  }
+
+  /** True if deliveries wait only because other queues of `priority` are running their keys. */
+  get #awaitsOtherQueues(): boolean {
+    return this.#caps.perKey === undefined && this.#waiting.size > 0 && !this.isTotalFull &&
+      this.#hasGroupKeyCap;
   }
 
   get #lacksTotal(): boolean {
@@ -116,6 +134,7 @@ export class PermitWaits {
   /** The reason to report if nothing starts. */
   get obstacle(): StallReason | undefined {
     if (this.holdsUpOthers) return "blocked";
+    if (this.#awaitsOtherQueues) return "priority";
     return this.counts.waiting > 0 ? "sharedConcurrency" : undefined;
   }
 
@@ -124,6 +143,13 @@ export class PermitWaits {
     const { queue, options } = this.#env;
     const name = this.#caps.name ?? queue;
     return link.permits({ ...this.#caps, name }, onChange, options.random());
+  }
+
+  arrived({ delivery: { leaseUntilMs } }: ActiveDelivery): void {
+    const leaseMs = leaseUntilMs === undefined
+      ? DEFAULT_LEASE_MS
+      : Math.ceil(leaseUntilMs - this.#env.clock.now());
+    this.#leaseMs = Math.max(this.#leaseMs, leaseMs);
   }
 
   /** Returns true if a delivery has the permits that come before a slot. If not, it waits here. */
@@ -146,11 +172,11 @@ export class PermitWaits {
   }
 
   /** Returns true if these deliveries have a total permit, can take one, or need none. */
-  mayStart(members: readonly ActiveDelivery[]): boolean {
+  hasTotalPermit(members: readonly ActiveDelivery[]): boolean {
     return members[0]!.permits?.total !== undefined || !this.#lacksTotal;
   }
 
-  /** Takes the total permit for one handler call. `mayStart` must have just returned true. */
+  /** Takes the total permit for one handler call. `hasTotalPermit` must have just returned true. */
   start(members: readonly ActiveDelivery[]): void {
     for (const active of members) this.#admitted.delete(active);
     if (this.#missingTotal(members[0]!)) {
@@ -180,7 +206,11 @@ export class PermitWaits {
     if (mayStart && this.#caps.max !== undefined && readyCount > 0) {
       demand.set(null, readyCount + (demand.get(null) ?? 0));
     }
-    holder.want(demand);
+    // A key's permit is free before its delivery is settled, and a lower queue must not slip in then.
+    for (const key of mayStart && this.#hasGroupKeyCap ? this.#backlog.keysAboutToAdvance() : []) {
+      demand.set(key, (demand.get(key) ?? 0) + 1);
+    }
+    holder.want(demand, this.#leaseMs);
     this.#watchStarvation();
   }
 
@@ -257,7 +287,8 @@ export class PermitWaits {
   /** Returns the next cap whose permit a delivery needs before it may wait for a slot. */
   #missingCap(active: ActiveDelivery): CapKey | undefined {
     const { key, suspect } = active.placement;
-    if (this.#caps.perKey !== undefined && key !== undefined && !active.permits?.key) return key;
+    const hasKeyCap = this.#caps.perKey !== undefined || this.#hasGroupKeyCap;
+    if (hasKeyCap && key !== undefined && !active.permits?.key) return key;
     return suspect && this.#missingTotal(active) ? null : undefined;
   }
 

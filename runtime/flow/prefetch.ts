@@ -65,7 +65,7 @@ export class Prefetch {
     this.count = this.#fixedCount;
   }
 
-  /** The recent mean duration of a run. Undefined before the first, or if `count` does not adapt. */
+  /** The recent mean duration of a run. Undefined before the first. */
   get meanRunMs(): number | undefined {
     return this.#meanRunMs;
   }
@@ -133,6 +133,10 @@ export class Prefetch {
    */
   recordRun(durationMs: number): void {
     this.slowestMs = Math.max(durationMs, this.slowestMs * 0.99);
+    const meanRunMs = this.#meanRunMs === undefined
+      ? durationMs
+      : this.#meanRunMs + (durationMs - this.#meanRunMs) * SAMPLE_WEIGHT;
+    this.#meanRunMs = meanRunMs;
     const isSuspended = this.#suspendedRunsRemaining > 0;
     if (isSuspended) this.#suspendedRunsRemaining--;
     if (this.#maxAdaptiveCount === 0) {
@@ -140,10 +144,6 @@ export class Prefetch {
       return;
     }
     this.#runCount++;
-    const meanRunMs = this.#meanRunMs === undefined
-      ? durationMs
-      : this.#meanRunMs + (durationMs - this.#meanRunMs) * SAMPLE_WEIGHT;
-    this.#meanRunMs = meanRunMs;
     if (isSuspended) return;
     const targetMs = Math.min(MAX_PREFETCH_MS, ROUND_TRIPS * this.#meanReceiveMs + MARGIN_MS);
     const targetCount = Math.min(

@@ -22,9 +22,10 @@
 
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
+import type { KeyClaims } from "./key_claims.ts";
 import { SharedLimit, type SharedLimitEnvironment } from "./shared_limit.ts";
 import type { SlidingWindows } from "./sliding_window.ts";
-import type { RateLimitGrant } from "../api/rate_limit_store.ts";
+import type { PausedGrant, RateLimitGrant } from "../api/rate_limit_store.ts";
 
 /** Why a delivery may not start now. */
 export interface Refusal {
@@ -64,14 +65,20 @@ interface Counter {
   readonly name: string;
 }
 
+interface SharedCounter extends Counter {
+  readonly store: SharedLimit;
+}
+
 /** The rate limits of one queue. Its `Gate` owns them. */
 export class RateLimits {
   readonly options: readonly RateLimitOptions[];
   readonly #queue: string;
   readonly #windows: SlidingWindows;
+  /** Set for a queue in a strict `priority`. */
+  readonly #keyClaims: KeyClaims | undefined;
   readonly #env: SharedLimitEnvironment;
   readonly #localCounters: Counter[] = [];
-  readonly #sharedCounters: (Counter & { readonly store: SharedLimit })[] = [];
+  readonly #sharedCounters: SharedCounter[] = [];
   /** How many more runs `postponeCharges` affects, and whether those are only jobs or all messages. */
   #lateChargesRemaining = 0;
   #lateScope: "jobs" | "all" = "jobs";
@@ -82,11 +89,13 @@ export class RateLimits {
     options: readonly RateLimitOptions[],
     queue: string,
     windows: SlidingWindows,
+    keyClaims: KeyClaims | undefined,
     env: SharedLimitEnvironment,
   ) {
     this.options = options;
     this.#queue = queue;
     this.#windows = windows;
+    this.#keyClaims = keyClaims;
     this.#env = env;
     options.forEach((limit, index) => {
       const counter = { limit, index, name: counterNameOf(limit, queue) };
@@ -117,6 +126,12 @@ export class RateLimits {
     return this.#localCounters.some(applies) || this.#sharedCounters.some(applies);
   }
 
+  /** Returns the names under which the limits count this delivery. */
+  counterNamesOf(active: ActiveDelivery): string[] {
+    const counters = [...this.#localCounters, ...this.#sharedCounters];
+    return counters.flatMap((counter) => counterNameFor(counter, active) ?? []);
+  }
+
   /** Returns how many messages may start now, and if none may, the time until that can change. */
   allowance(): Pick<RateLimitGrant, "left" | "waitMs"> {
     let left = Infinity;
@@ -142,6 +157,17 @@ export class RateLimits {
       if (!limit.key || store.failure || grant.waitMs === Infinity) restrictTo(grant);
     }
     return { left, waitMs };
+  }
+
+  /**
+   * Updates what `allowance` knows of the shared limits, where that is older than `maxAgeMs`.
+   * Returns true if an answer is pending. The workers are woken when it arrives.
+   */
+  refresh(maxAgeMs: number): boolean {
+    const pending = this.#sharedCounters.filter(({ limit, name, store }) =>
+      !limit.key && store.refresh(name, maxAgeMs)
+    );
+    return pending.length > 0;
   }
 
   /** Returns the deliveries that the local limits and the key pauses allow. It counts nothing. */
@@ -185,7 +211,7 @@ export class RateLimits {
       const { limit, store } = counter;
       const groups = [...groupByCounterName(counter, deliveriesToCharge, refused)];
       const grants = await Promise.all(
-        groups.map(([name, { length }]) => store.take(name, length)),
+        groups.map(([name, { length }]) => this.#takeUnlessClaimed(counter, name, length)),
       );
       for (const [groupIndex, [name, group]] of groups.entries()) {
         const { taken, waitMs, unused } = grants[groupIndex]!;
@@ -198,6 +224,33 @@ export class RateLimits {
       }
     }
     return deliveries.filter((active) => !refused.has(active));
+  }
+
+  #takeUnlessClaimed(
+    { limit, store }: SharedCounter,
+    name: string,
+    count: number,
+  ): Promise<PausedGrant> {
+    const claimedMs = limit.key && this.#keyClaims?.claimedInStoreMs(name, store);
+    if (claimedMs === undefined) return store.take(name, count);
+    return claimedMs.then((waitMs) =>
+      waitMs > 0 ? { taken: 0, left: 0, waitMs } : store.take(name, count)
+    );
+  }
+
+  /**
+   * Keeps the lower queues of a strict `priority` from the key of a refused delivery.
+   *
+   * @param brokerDelayMs Set if the delivery leaves the worker for that long.
+   */
+  claimKey({ limit, name, waitMs, isPause, unused }: Refusal, brokerDelayMs?: number): void {
+    // After an HTTP 429, the key still has starts for the lower queues.
+    if (this.#keyClaims === undefined || !limit.key || isPause || unused) return;
+    const store = this.#sharedCounters.find((counter) => counter.limit === limit)?.store;
+    if (store?.failure) return;
+    const isAway = brokerDelayMs !== undefined;
+    const wait = { waitMs: brokerDelayMs ?? waitMs, isAway, perMs: limit.perMs };
+    this.#keyClaims.claim(name, wait, store);
   }
 
   /** Reserves starts in the local limits. `filterByLocalLimits` must have returned the deliveries in this tick. */
@@ -276,16 +329,29 @@ export class RateLimits {
     }
     for (const counter of this.#keyedCounters) {
       for (const [name, group] of groupByCounterName(counter, deliveries, refused)) {
-        const waitMs = this.#windows.pausedMs(name, this.#env.clock.elapsed());
-        if (waitMs <= 0) continue;
-        const { limit, store } = counter;
-        const unused = store ? store.unusedOf(name) : this.#localCapacity(limit, name).left;
+        const refusal = this.#refusalByPause(counter, name);
+        if (refusal === undefined) continue;
         for (const active of group) {
           refused.add(active);
-          onRefused(active, { limit, name, waitMs, isPause: true, unused });
+          onRefused(active, refusal);
         }
       }
     }
+  }
+
+  /** Returns a refusal if a key is paused after an HTTP 429, or claimed by a higher queue. */
+  #refusalByPause(
+    { limit, store }: Counter & { readonly store?: SharedLimit },
+    name: string,
+  ): Refusal | undefined {
+    const waitMs = this.#windows.pausedMs(name, this.#env.clock.elapsed());
+    if (waitMs > 0) {
+      const unused = store ? store.unusedOf(name) : this.#localCapacity(limit, name).left;
+      return { limit, name, waitMs, isPause: true, unused };
+    }
+    // The refusal has the limit's own name, so that the messages return at the limit's pace.
+    const claimedMs = this.#keyClaims?.claimedHereMs(name) ?? 0;
+    return claimedMs > 0 ? { limit, name, waitMs: claimedMs } : undefined;
   }
 
   /** Returns how many starts a local limit has left under `name`, minus the reserved ones. */

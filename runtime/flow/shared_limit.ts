@@ -38,6 +38,8 @@ const MAX_BACK_OFF_MS = 5_000;
  * messages start late, in another period. The fraction bounds how far that can exceed the limit.
  */
 const MAX_MERGED_FRACTION = 0.02;
+/** A grant is late if its call took longer than the one before by this, and by a quarter period. */
+const MIN_LATENESS_MS = 250;
 /** Maximum number of names whose last answer is remembered. The oldest are forgotten. */
 const MAX_REMEMBERED_NAMES = 10_000;
 
@@ -46,6 +48,7 @@ export interface SharedLimitEnvironment {
   readonly clock: Clock;
   /** The store of the limits that have the option `shared`. */
   readonly companionStore?: RateLimitStore | undefined;
+  readonly lastAnswers: LastAnswers;
   random(): number;
   /** Returns a signal that is aborted when no worker waits for an answer any more. */
   noWorkersSignal(): AbortSignal;
@@ -64,10 +67,24 @@ interface PendingRequest {
 
 /** The store's last answer for a name. Times come from `Clock.elapsed`. */
 interface LastAnswer extends Pick<PausedGrant, "left" | "unused"> {
+  readonly atMs: number;
   /** When the name may have a start available again. */
   readonly freeAtMs: number;
   /** The end of a pause that this process has requested. */
   pausedUntilMs?: number | undefined;
+}
+
+/** The stores' last answers to one client. Its queues share them, because they can share a limit. */
+export class LastAnswers {
+  readonly #byStore: WeakMap<RateLimitStore, Map<number, Map<string, LastAnswer>>> = new WeakMap();
+
+  /** Returns the answers by name. `left` depends on the limit's `max`. */
+  of(store: RateLimitStore, max: number): Map<string, LastAnswer> {
+    const byMax = this.#byStore.get(store) ?? new Map<number, Map<string, LastAnswer>>();
+    if (!byMax.has(max)) byMax.set(max, new BoundedMap(MAX_REMEMBERED_NAMES));
+    this.#byStore.set(store, byMax);
+    return byMax.get(max)!;
+  }
 }
 
 /** One shared rate limit. At most one call of the store's `take` is in flight for each name. */
@@ -79,18 +96,21 @@ export class SharedLimit {
   readonly #env: SharedLimitEnvironment;
   /** The queued requests. A name has an entry exactly while `#serveRequests` runs for it. */
   readonly #requestsByName: Map<string, PendingRequest[]> = new Map();
-  readonly #lastAnswers: Map<string, LastAnswer> = new BoundedMap(MAX_REMEMBERED_NAMES);
+  readonly #lastAnswers: Map<string, LastAnswer>;
   /** False before the store's first answer, and again from each failure until the next answer. */
   #isStoreAnswering = false;
   #consecutiveFailures = 0;
   /** True when the last failure was a write that a read-only server refused. */
   #wasReadOnly = false;
   #retryAtMs = -Infinity;
+  /** The duration of the last call that granted a start, or else of the first call. */
+  #lastCallMs: number | undefined;
 
   constructor(limit: RateLimitOptions, store: RateLimitStore, env: SharedLimitEnvironment) {
     this.#limit = limit;
     this.#store = store;
     this.#env = env;
+    this.#lastAnswers = env.lastAnswers.of(store, limit.max);
   }
 
   /**
@@ -98,7 +118,7 @@ export class SharedLimit {
    * failed and its backoff is over, this also sends a test request, and returns an infinite wait.
    */
   peek(name: string): RateLimitGrant {
-    const waitMs = this.#remainingWaitMs(name);
+    const waitMs = this.remainingWaitMs(name);
     if (waitMs > 0) return { taken: 0, left: 0, waitMs };
     if (this.#isStoreAnswering) {
       // The last answer's wait is over, so allow at least one message, whose `take` asks again.
@@ -106,6 +126,21 @@ export class SharedLimit {
     }
     if (this.#requestsByName.size === 0) void this.take(name, 0);
     return { taken: 0, left: 0, waitMs: Infinity };
+  }
+
+  /** If a name's last answer is `maxAgeMs` old, makes sure that another is coming, and returns true. */
+  refresh(name: string, maxAgeMs: number): boolean {
+    const ageMs = this.#env.clock.elapsed() - (this.#lastAnswers.get(name)?.atMs ?? -Infinity);
+    // While a wait lasts, `take` answers without the store, and the answer would never get newer.
+    if (ageMs < maxAgeMs || this.remainingWaitMs(name) > 0) return false;
+    if (!this.#requestsByName.has(name)) void this.take(name, 0);
+    return true;
+  }
+
+  /** Returns true if a name was exhausted or paused at its last answer, until at most a period ago. */
+  wasJustFull(name: string): boolean {
+    const { left, freeAtMs = 0 } = this.#lastAnswers.get(name) ?? {};
+    return left === 0 && this.#env.clock.elapsed() < freeAtMs + this.#limit.perMs;
   }
 
   /** Returns how many starts a name had left at the last answer, even if it was paused. */
@@ -148,8 +183,8 @@ export class SharedLimit {
         count += requests[0]!.count;
         mergedRequests.push(requests.shift()!);
       }
-      let granted = this.#remainingWaitMs(name) > 0 ? 0 : await this.#takeFromStore(name, count);
-      const waitMs = Math.max(1, this.#remainingWaitMs(name));
+      let granted = this.remainingWaitMs(name) > 0 ? 0 : await this.#takeFromStore(name, count);
+      const waitMs = Math.max(1, this.remainingWaitMs(name));
       for (const request of mergedRequests) {
         const taken = Math.min(granted, request.count);
         granted -= taken;
@@ -171,6 +206,7 @@ export class SharedLimit {
     const { clock } = this.#env;
     const noWorkersSignal = this.#env.noWorkersSignal();
     if (noWorkersSignal.aborted) return 0;
+    const calledAtMs = clock.elapsed();
     try {
       const { taken, left, waitMs, unused }: PausedGrant = await withTimeout(
         STORE_TIMEOUT_MS,
@@ -189,6 +225,7 @@ export class SharedLimit {
       if (taken > 0 || !this.#wasReadOnly) this.#consecutiveFailures = 0;
       this.failure = undefined;
       const nowMs = clock.elapsed();
+      if (this.#recordCall(nowMs - calledAtMs, taken > 0)) return this.#takeFromStore(name, count);
       const pausedUntilMs = this.#lastAnswers.get(name)?.pausedUntilMs;
       // During a pause, a custom store answers as if the limit were used up, and does not report
       // `unused` (the starts left despite the pause). So keep the count from before the pause.
@@ -198,6 +235,7 @@ export class SharedLimit {
       const freeAtMs = nowMs + (left > 0 ? 0 : waitMs);
       this.#lastAnswers.set(name, {
         left,
+        atMs: nowMs,
         unused: unused ?? unusedBeforePause,
         freeAtMs,
         pausedUntilMs,
@@ -207,6 +245,16 @@ export class SharedLimit {
       if (!noWorkersSignal.aborted) this.#recordFailure(error);
       return 0;
     }
+  }
+
+  /**
+   * Returns true if a call's grant came too late to use, because its starts would fall into a later
+   * period than the one that counts them. An even delay is harmless: it shifts all starts alike.
+   */
+  #recordCall(durationMs: number, hasGranted: boolean): boolean {
+    const latenessMs = durationMs - (this.#lastCallMs ??= durationMs);
+    if (hasGranted) this.#lastCallMs = durationMs;
+    return hasGranted && latenessMs > Math.max(MIN_LATENESS_MS, this.#limit.perMs / 4);
   }
 
   /** Starts a backoff and reports it. Further failures during that backoff are not reported. */
@@ -225,7 +273,7 @@ export class SharedLimit {
   }
 
   /** Returns how long `name` stays exhausted or the store in backoff; 0 or less if neither. */
-  #remainingWaitMs(name: string): number {
+  remainingWaitMs(name: string): number {
     const freeAtMs = this.#lastAnswers.get(name)?.freeAtMs ?? -Infinity;
     return Math.max(freeAtMs, this.#retryAtMs) - this.#env.clock.elapsed();
   }

@@ -1,5 +1,5 @@
 /**
- * Lets the queues in `priority` hold their permits of `concurrency.shared` together, so that a permit
+ * Lets the queues in `priority` hold their permits together, so that a permit
  * passes between them without a store call. A key's next permit goes to the queue that is ahead.
  *
  * @module
@@ -42,20 +42,20 @@ export class GroupPermits<User extends PermitUser> {
           wakeAll();
         });
       },
-      want: (waiting) => {
+      want: (waiting, leaseMs) => {
         if (!this.#demands.has(user)) return;
         const hasFallen = [...this.#demands.get(user)!].some(([key, count]) =>
           key !== null && (waiting.get(key) ?? 0) < count && holder.idle(key) > 0
         );
         this.#demands.set(user, waiting);
-        holder.want(this.#totalDemand());
+        holder.want(this.#totalDemand(), leaseMs);
         // A queue behind this one may have left an idle permit for it.
         if (hasFallen) wakeAll();
       },
       close: async () => {
         this.#demands.delete(user);
         if (this.#demands.size === 0) await holder.close();
-        else holder.want(this.#totalDemand());
+        else holder.want(this.#totalDemand(), 0);
       },
     };
   }

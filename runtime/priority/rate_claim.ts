@@ -1,9 +1,9 @@
 /**
- * Keeps a group's rate limit for a queue in `priority` that the limit has refused.
+ * Keeps a part of the group's rate limit for a queue in `priority`.
  *
  * A queue whose messages wait for their key has none ready at the moment when the limit admits
- * starts again, so a lower queue would take them all. After a refusal, the queue therefore claims
- * them for one period, while it has such messages.
+ * starts again, so a lower queue would take them all. The queue therefore _keeps_ as many starts as
+ * its handlers can use in one period, minus those that it has had in the last one.
  *
  * One worker may hold all messages of the higher queue. So under a shared limit, the queue also
  * pauses its _yield limit_, which the lower queues of all workers ask before each start.
@@ -12,76 +12,90 @@
  */
 
 import { callAsPromise } from "../../internal/util/timeouts.ts";
+import type { RateLimitOptions } from "../api/flow_options.ts";
 import { type QueueOrder, yieldLimitOf } from "../api/queue_options.ts";
 import { rateLimitStoreOf } from "../delivery/companion_link.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import { counterNameOf } from "../flow/rate_limits.ts";
+import { SlidingWindows } from "../flow/sliding_window.ts";
 
 /** The longest pause of a yield limit, which bounds how long it outlasts the queue's messages. */
 const MAX_PAUSE_MS = 2_000;
+
+/** The `max` of the window that only counts the queue's own starts. */
+const UNLIMITED = Number.MAX_SAFE_INTEGER;
 
 /** One queue's claim on the rate limits that have no key. Times are by `Clock.elapsed`. */
 export class RateClaim {
   readonly #env: DeliveryEnvironment;
   readonly #order: QueueOrder;
-  /** The shortest period of the limits; Infinity if there is none. */
-  readonly #periodMs: number;
-  #untilMs = -Infinity;
-  #hasTimer = false;
+  /** The limit with the shortest period, if there is any. */
+  readonly limit: RateLimitOptions | undefined;
+  readonly #ownStarts: SlidingWindows = new SlidingWindows();
+  /** The most messages that have run together in the current period, and in the one before. */
+  #peaks = { period: -Infinity, current: 0, previous: 0 };
   /** The end of the last pause that this queue has stored. */
   #pausedUntilMs = -Infinity;
 
   constructor(env: DeliveryEnvironment, order: QueueOrder) {
     this.#env = env;
     this.#order = order;
-    const periodsMs = order.flow.rateLimits.flatMap(({ key, perMs }) => key ? [] : perMs);
-    this.#periodMs = Math.min(...periodsMs);
+    [this.limit] = order.flow.rateLimits.filter(({ key }) => !key)
+      .sort((a, b) => a.perMs - b.perMs);
   }
 
-  /** True for one period after a refusal. */
-  get isActive(): boolean {
-    return this.#untilMs > -Infinity && this.#env.clock.elapsed() <= this.#untilMs;
+  /** Records a start of `count` messages in one slot. `busySlots` includes that slot. */
+  started(count: number, busySlots: number): void {
+    if (this.limit === undefined) return;
+    this.#countOwnStarts(count);
+    const peaks = this.#currentPeaks();
+    peaks.current = Math.max(peaks.current, count * busySlots);
+  }
+
+  /** @param meanRunMs How long the queue's handlers usually take, if any has ended. */
+  keptStarts(meanRunMs: number | undefined): number {
+    if (this.limit === undefined || meanRunMs === undefined) return 0;
+    const { max, perMs } = this.limit;
+    const { current, previous } = this.#currentPeaks();
+    const usable = Math.round(Math.max(current, previous) * perMs / Math.max(meanRunMs, 1e-3));
+    return Math.max(0, Math.min(usable, max) - this.#countOwnStarts(0));
   }
 
   /**
-   * Called while the limit keeps a message of the queue from starting.
+   * Holds up the lower queues of all workers until the limit has the starts that this queue lacks.
    *
    * @param waitMs The time until the limit admits a start again.
-   * @param runMs How long the queue's handlers usually take.
    */
-  refused(waitMs: number, runMs: number): void {
-    const periodMs = this.#periodMs;
-    if (periodMs === Infinity) return;
-    // Slow handlers would free no key within the period, so the claim ends soon after this wait.
-    const forMs = runMs > 2 * periodMs ? Math.min(periodMs, waitMs + periodMs / 5) : periodMs;
-    this.#untilMs = Math.max(this.#untilMs, this.#env.clock.elapsed() + forMs);
-    if (!this.#hasTimer) this.#wakeAtEnd();
-  }
-
-  /** Called while the queue makes use of an active claim. */
-  pauseOtherWorkers(): void {
+  pauseOtherWorkers(lackingCount: number, waitMs: number): void {
     const { queue, clock, companion } = this.#env;
-    const nowMs = clock.elapsed();
-    const forMs = Math.ceil(Math.min(MAX_PAUSE_MS, this.#untilMs - nowMs));
-    // Extending the pause by less is not worth a call.
-    const minGainMs = Math.min(MAX_PAUSE_MS, this.#periodMs) / 10;
-    if (forMs <= 0 || nowMs + forMs < this.#pausedUntilMs + minGainMs) return;
-    this.#pausedUntilMs = nowMs + forMs;
     const limit = yieldLimitOf(queue, this.#order);
     if (limit === undefined) return;
+    const { max, perMs } = this.limit!;
+    const nowMs = clock.elapsed();
+    // Extending the pause by less is not worth a call, so each pause is that much longer.
+    const minGainMs = Math.min(MAX_PAUSE_MS, perMs) / 10;
+    const neededMs = waitMs + lackingCount * perMs / max + minGainMs;
+    const forMs = Math.ceil(Math.min(MAX_PAUSE_MS, perMs, neededMs));
+    if (nowMs + forMs < this.#pausedUntilMs + minGainMs) return;
+    this.#pausedUntilMs = nowMs + forMs;
     const store = limit.shared ? rateLimitStoreOf(companion!) : limit.store;
     // The limits themselves report a failing store.
     callAsPromise(async () => await store?.pause?.(counterNameOf(limit, queue), forMs))
       .catch(() => {});
   }
 
-  /** The lower queues must learn that the claim is over, and no event would tell them. */
-  #wakeAtEnd(): void {
-    this.#hasTimer = true;
-    this.#env.deadlines.at(this.#untilMs + 1, () => {
-      this.#hasTimer = false;
-      if (this.isActive) this.#wakeAtEnd();
-      else this.#env.wake();
-    });
+  /** Adds `count` starts, and returns the total of the last period. */
+  #countOwnStarts(count: number): number {
+    const request = { count, max: UNLIMITED, perMs: this.limit!.perMs };
+    return UNLIMITED - this.#ownStarts.take("", request, this.#env.clock.elapsed()).left;
+  }
+
+  #currentPeaks(): { current: number; readonly previous: number } {
+    const period = Math.floor(this.#env.clock.elapsed() / this.limit!.perMs);
+    if (period !== this.#peaks.period) {
+      const previous = period === this.#peaks.period + 1 ? this.#peaks.current : 0;
+      this.#peaks = { period, current: 0, previous };
+    }
+    return this.#peaks;
   }
 }

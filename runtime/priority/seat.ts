@@ -16,8 +16,9 @@
  * @module
  */
 
+import type { Deadline } from "../../internal/util/deadlines.ts";
 import type { StallReason } from "../api/events.ts";
-import type { QueueOrder } from "../api/queue_options.ts";
+import { groupPerKeyOf, type QueueOrder } from "../api/queue_options.ts";
 import type { PermitHolder } from "../delivery/companion_link.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import type { Backlog } from "../flow/backlog.ts";
@@ -26,10 +27,15 @@ import type { Prefetch } from "../flow/prefetch.ts";
 import type { Window } from "../flow/window.ts";
 import { BacklogGuess } from "./backlog_guess.ts";
 import { GroupPermits } from "./group_permits.ts";
+import { KeyPermits } from "./key_permits.ts";
 import { RateClaim } from "./rate_claim.ts";
 
 /** How long a worker keeps messages, or an open receive, for which other queues leave no slot. */
 const MAX_HELD_MS = 1_000;
+
+/** A queue that must leave starts to others looks this often in a period whether there are more. */
+const LOOKS_PER_PERIOD = 20;
+const MIN_LOOK_INTERVAL_MS = 20;
 
 /** Turns are sums of fractions, so two that should be equal can differ by this much. */
 const TURN_TOLERANCE = 1e-6;
@@ -83,6 +89,7 @@ export class Seat {
   #heldSinceMs = Infinity;
   /** `#startable` and `#available` after the last pass. The worker is woken when they rise. */
   #seenRoom = 0;
+  #lookTimer: Deadline | undefined;
 
   constructor(env: DeliveryEnvironment, group: Group, owner: SeatOwner) {
     const { queues, weights } = group.order;
@@ -137,10 +144,16 @@ export class Seat {
     return this.#guess?.isDrained !== true && this.#owner.mayReceive();
   }
 
-  /** True if the queue keeps the group's rate limit for messages that wait for their key or its cap. */
-  get #keepsRateLimit(): boolean {
-    if (!this.#rateClaim.isActive || !this.#owner.gate.mayStart) return false;
-    return this.#mayHaveBacklog || this.#holdsMessages;
+  /** The starts of the group's rate limit that the queue keeps for messages that wait for a key. */
+  get #keptStarts(): number {
+    const owner = this.#owner;
+    if (this.#rateClaim.limit === undefined || !owner.gate.mayStart) return 0;
+    // A key's own rate limit may hold the queue far below what its handlers could do.
+    const isThrottled = this.#keyedLimitWaits > 0 && owner.busySlots() === 0;
+    if (isThrottled || !(this.#mayHaveBacklog || this.#holdsMessages)) return 0;
+    // A refused message makes way for its key's next, so their number overstates what can start.
+    const isRefused = owner.backlog().limitWaits.size > this.#keyedLimitWaits;
+    return Math.max(Number(isRefused), this.#rateClaim.keptStarts(owner.prefetch().meanRunMs));
   }
 
   get #holdsMessages(): boolean {
@@ -165,30 +178,39 @@ export class Seat {
     return isOverdue || backlog.nextIsRecovery || this.#owner.gate.probing;
   }
 
-  /** The claims that go before this seat's next start. */
+  /** The claims on slots that go before this seat's next start. */
   get #claimsAhead(): number {
+    return this.#sumAhead((seat) => seat.#claim);
+  }
+
+  /** The same for the starts of the group's rate limit. It is never below `#claimsAhead`. */
+  get #startsAhead(): number {
+    return this.#sumAhead((seat) => Math.max(seat.#claim, seat.#keptStarts));
+  }
+
+  #sumAhead(claimOf: (seat: Seat) => number): number {
     let claims = 0;
     for (const seat of this.#group.seats) {
       const startsBefore = this.#startsBefore(seat);
-      if (startsBefore > 0) {
-        claims += seat.#keepsRateLimit ? startsBefore : Math.min(startsBefore, seat.#claim);
-      } else if (seat !== this && seat.#isRecovering) claims++;
+      if (startsBefore > 0) claims += Math.min(startsBefore, claimOf(seat));
+      else if (seat !== this && seat.#isRecovering) claims++;
     }
     return claims;
   }
 
   /** How many handlers the slots and the rate limits leave for this queue. */
   get #available(): number {
-    const { gate } = this.#owner;
-    const allowance = gate.limits?.allowance().left ?? Infinity;
-    return Math.min(this.freeSlots, allowance) - this.#claimsAhead;
+    const { limits } = this.#owner.gate;
+    const unclaimedStarts = limits ? limits.allowance().left - this.#startsAhead : Infinity;
+    return Math.min(this.freeSlots - this.#claimsAhead, unclaimedStarts);
   }
 
   /** Like `#available`, but also within the permits of a shared total cap. */
   get #startable(): number {
-    const claimsAhead = this.#claimsAhead;
     // With nothing to leave for others, the backlog applies the rate limits and the cap itself.
-    if (claimsAhead === 0) return this.freeSlots;
+    if (this.#startsAhead === 0) return this.freeSlots;
+    const claimsAhead = this.#claimsAhead;
+    if (claimsAhead === 0) return this.#available;
     const holder = this.#env.flow.shared?.max ? this.#owner.backlog().permits!.holder : undefined;
     return Math.min(this.#available, holder ? holder.idle(null) - claimsAhead : Infinity);
   }
@@ -200,23 +222,26 @@ export class Seat {
   }
 
   /** Returns true if the worker may start its next handler in a free slot. */
-  mayStart(): boolean {
+  hasTurn(): boolean {
     return this.#startable > this.#owner.backlog().slotsAwaitingLimit || this.#isRecovering;
   }
 
-  started(): void {
+  /** Called just before `messageCount` messages start in one slot. */
+  started(messageCount: number): void {
+    this.#rateClaim.started(messageCount, this.#owner.busySlots() + 1);
     this.#group.startedAtMs = this.#env.clock.elapsed();
     this.#heldSinceMs = Infinity;
     if (this.#weight === undefined) return;
-    // An idle queue saves no turns.
+    // A queue that claims no slot saves only as many turns as it keeps starts.
     for (const seat of this.#group.seats) {
-      if (seat.#turn < this.#turn && seat.#isIdle) seat.#turn = this.#turn;
+      if (seat.#turn >= this.#turn || seat.#claim > 0) continue;
+      seat.#turn = Math.max(seat.#turn, this.#turn - seat.#keptStarts / seat.#weight!);
     }
     this.#turn += 1 / this.#weight;
   }
 
   get #isIdle(): boolean {
-    return this.#claim === 0 && !this.#keepsRateLimit;
+    return this.#claim === 0 && this.#keptStarts === 0;
   }
 
   /** How many more handler calls the worker may receive messages for. */
@@ -257,7 +282,7 @@ export class Seat {
 
   /** True if the queue's own cap leaves a slot, but the other queues do not. */
   get isHeldBack(): boolean {
-    const isBehindClaims = this.#claimsAhead > 0 && this.#startable <= 0;
+    const isBehindClaims = this.#startsAhead > 0 && this.#startable <= 0;
     return this.#owner.ownSlots() > 0 && (this.freeSlots <= 0 || isBehindClaims);
   }
 
@@ -300,15 +325,28 @@ export class Seat {
 
   #updateRateClaim(): void {
     const { limits } = this.#owner.gate;
-    if (limits === undefined || this.#guess === undefined) return;
-    const hasRefusedMessages = this.#owner.backlog().limitWaits.size > this.#keyedLimitWaits;
+    const { limit } = this.#rateClaim;
+    if (limits === undefined || limit === undefined) return;
     const { left, waitMs } = limits.allowance();
-    if (left === 0 && (hasRefusedMessages || this.#claim > 0)) {
-      this.#rateClaim.refused(waitMs, this.#owner.prefetch().meanRunMs ?? 0);
-    }
+    const lookMs = Math.max(MIN_LOOK_INTERVAL_MS, limit.perMs / LOOKS_PER_PERIOD);
+    if (left > 0 && left <= this.#startsAhead && this.#wantsRoom) this.#lookAgainSoon(lookMs);
     // A pause cannot be taken back, so a mere guess of a backlog is not enough for one.
     const hasWork = this.#holdsMessages || this.#owner.ownSlots() <= 0;
-    if (hasWork && this.#keepsRateLimit) this.#rateClaim.pauseOtherWorkers();
+    const lackingCount = hasWork ? this.#keptStarts - left : 0;
+    // An unknown wait, as for a store's first answer, is no refusal.
+    if (lackingCount <= 0 || waitMs === Infinity) return;
+    // An old answer misses the starts that the limit has regained, so get a new one first.
+    if (left > 0 && limits.refresh(lookMs)) return;
+    this.#rateClaim.pauseOtherWorkers(lackingCount, waitMs);
+  }
+
+  /** The limit regains starts as time passes, and no event tells of that while it has some left. */
+  #lookAgainSoon(afterMs: number): void {
+    this.#lookTimer ??= this.#env.deadlines.add(afterMs, () => {
+      this.#lookTimer = undefined;
+      this.#owner.gate.limits?.refresh(afterMs);
+      this.wake();
+    });
   }
 
   #updateGuess(): void {
@@ -345,8 +383,13 @@ export class Seat {
     return { reason: isStuck ? "handlersBusy" : "priority", activeAtMs };
   }
 
-  /** Returns this seat's view of the group's permits. See `GroupPermits.open`. */
-  openPermits(createHolder: (onChange: () => void) => PermitHolder): PermitHolder {
-    return this.#group.permits.open(this, createHolder);
+  /** Returns this seat's view of the group's permits. `createShared` is for `concurrency.shared`. */
+  openPermits(createShared?: (onChange: () => void) => PermitHolder): PermitHolder {
+    const perKey = groupPerKeyOf(this.#env);
+    const hasSharedKeyCap = this.#env.flow.shared?.perKey !== undefined;
+    return this.#group.permits.open(this, (onChange) => {
+      const shared = createShared?.(onChange);
+      return perKey === undefined ? shared! : new KeyPermits(perKey, shared, hasSharedKeyCap);
+    });
   }
 }

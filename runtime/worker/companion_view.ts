@@ -9,7 +9,7 @@ import type { CompanionWorker } from "../delivery/companion_link.ts";
 import type { WorkerParts } from "./worker_parts.ts";
 
 export function createCompanionView(
-  { manager, gate }: WorkerParts,
+  { env, manager, gate }: WorkerParts,
   worker: Pick<CompanionWorker, "options" | "client" | "health">,
 ): CompanionWorker {
   return {
@@ -21,6 +21,11 @@ export function createCompanionView(
     isIsolating: () => manager.isolation.hasOrAwaitsTurn,
     isLimited: () => manager.load().obstacle === "rateLimit",
     awaitsPermits: () => manager.backlog.permits?.isShutOut === true,
+    setMovesBusyKeys(isMoving): void {
+      if (manager.backlog.movesBusyKeys === isMoving) return;
+      manager.backlog.movesBusyKeys = isMoving;
+      env.wake();
+    },
     pauseLeftMs: () => gate.waitMs,
     hold: (isPausedByOperator) => gate.setOperatorPause(isPausedByOperator),
   };

@@ -224,7 +224,10 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   /** Frees the slot of a run that has only its last write left, where that is safe. */
   #freeSlotEarly(active: ActiveDelivery, run: Run): void {
     const { clock, flow, mode, tally, transport } = this.#env;
-    const { gate, order, prefetch } = this.#parts;
+    const { backlog, gate, order, prefetch } = this.#parts;
+    if (run.isCancelled && gate.limits) {
+      backlog.limitWaits.giveUpTurns(active, gate.limits.counterNamesOf(active));
+    }
     // The handler has blocked the event loop past its lease. The lease's timer would now report the
     // loss, and a receive for a free slot would take the message back, before the late
     // acknowledgement that follows the write.

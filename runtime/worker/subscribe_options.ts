@@ -33,7 +33,7 @@ export function buildSubscribeOptions(
     ...(batchSize > 1 && { batchSize }),
     ...(byKey?.perKey === 1 && { ordersKeys: true }),
     ...(byKey?.fair && { fair: true }),
-    ...((byKey || shared || breaker || rateLimits.length > 0 || batchSize > 1) &&
+    ...((byKey || shared || breaker || env.order || rateLimits.length > 0 || batchSize > 1) &&
       { mayWait: true }),
     ...(env.mode.endsWithQueue && { untilEmpty: true }),
     // Every worker sets this. Unlike `ordersKeys`, it does not request ordering.

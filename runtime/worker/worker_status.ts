@@ -32,7 +32,7 @@ export class WorkerStatus {
     const inGroup = seat?.obstacle(load.progressAtMs);
     const reason = this.#externalStallReason() ?? inGroup?.reason ?? load.obstacle ??
       (hasStuckTimers ? "writeFailed" : undefined);
-    this.#idleSlotWatch.check(manager);
+    this.#idleSlotWatch.check(manager, seat?.freeSlots);
     const hasWaitingMessages = manager.waitingCount > 0 || hasStuckTimers ||
       manager.backlog.permits?.holdsUpOthers === true;
     const progressAtMs = inGroup?.reason ? inGroup.activeAtMs : load.progressAtMs;
@@ -92,7 +92,7 @@ export class WorkerStatus {
       state: this.#healthState(state),
       ...(paused && { paused }),
       ...(stall && { stalled: stall }),
-      ...(permits && { shared: permits.counts }),
+      ...(permits && env.flow.shared && { shared: permits.counts }),
       window: manager.window.size,
       lastPollAtMs,
       lastError: this.#limitStoreError ?? lastError,

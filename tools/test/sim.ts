@@ -12,7 +12,8 @@
  *   `deadLetter`.
  *
  * With `--features`, `--from 2000001` runs only fleets of fair workers, `--from 3000001` only
- * workers that share a cap, and `--from 4000001` only queues in an order.
+ * workers that share a cap, `--from 4000001` only queues in an order, and `--from 5000001` only
+ * those with a shared cap and a shared rate too.
  *
  * The long run has `--seeds 10000`, `--features --seeds 10000` and `--flow --seeds 3000`. The short
  * run uses a twentieth of the seeds.

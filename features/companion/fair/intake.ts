@@ -347,6 +347,7 @@ export class Intake {
   /** Starts any move or release that has become possible, and resolves `#nextAdvance`. */
   #advance(): void {
     this.#mover.move();
+    this.#setup.worker.setMovesBusyKeys(this.#restrictsKeys && this.#mover.mayMove);
     this.#releaseIfNeeded();
     this.#adjustPrefetch();
     this.#advanceWaiter?.resolve();

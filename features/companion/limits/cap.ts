@@ -16,7 +16,7 @@
  */
 
 import type { StoredTimer } from "../store/store.ts";
-import { type CapEntry, decodeEntries, dueAtMsOf } from "./cap_record.ts";
+import { type CapEntry, decodeEntries, dueAtMsOf, SILENT_AFTER_MS } from "./cap_record.ts";
 import { deal, lowestMax } from "./deal.ts";
 import { Sightings } from "./sightings.ts";
 
@@ -49,6 +49,8 @@ export interface SyncContext {
   readonly mayGain: boolean;
   /** Shifts this worker's reads against those of the others. */
   readonly phaseMs: number;
+  /** How long this worker keeps its permits if it falls silent. */
+  readonly leaseMs: number;
 }
 
 /** The outcome of a read. */
@@ -152,14 +154,14 @@ export class Cap {
 
   /** Decides what to write after a read, and lowers the usable count if it must fall. */
   plan(record: FoundRecord | undefined, context: SyncContext): Plan {
-    const { worker, nowMs, unixMs, mayGain } = context;
+    const { worker, nowMs, unixMs, mayGain, leaseMs } = context;
     const { stored, living } = this.#read(record, context);
     // Until its writer stops renewing it, an unreadable record may stand for any number of handlers.
     if (living === undefined) return this.#planWait(context);
     const former = living.find((entry) => entry.worker === worker);
     const wanted = this.#needed;
     const atMs = Math.max(unixMs, (former?.atMs ?? 0) + 1);
-    const own = { worker, held: 0, wanted, max: this.max, atMs };
+    const own = { worker, held: 0, wanted, max: this.max, atMs, leaseMs };
     const others = living.filter((entry) => entry !== former);
     const inPlace = former
       ? living.map((entry) => entry === former ? own : entry)
@@ -200,18 +202,25 @@ export class Cap {
   /** Returns a record's entries, and those that are alive. `living` is unset if that is unknown. */
   #read(
     record: FoundRecord | undefined,
-    { worker, nowMs }: SyncContext,
+    { worker, nowMs, unixMs }: SyncContext,
   ): { stored: readonly unknown[]; living: readonly CapEntry[] | undefined } {
     const entries = record ? decodeEntries(record.data) : [];
     if (entries === undefined || (record && entries.length === 0)) {
       this.#sightings.record([record!.version], nowMs);
-      return { stored: [record], living: this.#sightings.isDead(record!.version) ? [] : undefined };
+      const isDead = this.#sightings.unchangedMsOf(record!.version) >= SILENT_AFTER_MS;
+      return { stored: [record], living: isDead ? [] : undefined };
     }
     const stampOf = (entry: CapEntry): string => `${entry.worker} ${entry.atMs}`;
     this.#sightings.record(entries.map(stampOf), nowMs);
-    const isAlive = (entry: CapEntry): boolean =>
-      entry.worker === worker || !this.#sightings.isDead(stampOf(entry));
-    return { stored: entries, living: entries.filter(isAlive) };
+    const living = entries.flatMap((entry) => {
+      const { held, wanted, atMs, leaseMs = 0 } = entry;
+      const silentMs = this.#sightings.unchangedMsOf(stampOf(entry));
+      if (entry.worker === worker || silentMs < SILENT_AFTER_MS) return entry;
+      // A short-lived worker never watches an entry for a whole lease, so it trusts the clocks.
+      const isDead = held === 0 || Math.max(silentMs, unixMs - atMs) >= leaseMs;
+      return isDead ? [] : { ...entry, wanted: Math.min(wanted, held) };
+    });
+    return { stored: entries, living };
   }
 
   #planWait({ nowMs }: SyncContext): Plan {

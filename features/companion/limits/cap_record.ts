@@ -11,8 +11,14 @@ import { orUndefined } from "../../../core/thrown.ts";
 import { hashOf } from "../store/hash.ts";
 import type { Names } from "../store/names.ts";
 
-/** An entry is dead once another worker has seen it unchanged for this long. */
-export const EXPIRY_MS = 15_000;
+/**
+ * A worker is _silent_ once another has seen its entry unchanged for this long. It then loses its
+ * claim to further permits, but keeps those that it holds until its `leaseMs` is over.
+ */
+export const SILENT_AFTER_MS = 15_000;
+
+/** The upper bound of `leaseMs`, so that a killed worker cannot block a cap for hours. */
+export const MAX_LEASE_MS = 900_000;
 
 /** One worker's part of a cap. */
 export interface CapEntry {
@@ -25,6 +31,8 @@ export interface CapEntry {
   readonly max: number;
   /** The Unix time of the worker's last write, by its own clock. It rises with each write. */
   readonly atMs: number;
+  /** The lease of the worker's messages. Release 0.19.0 does not store it. */
+  readonly leaseMs?: number;
 }
 
 /** Returns the timer id of a cap. `key` is null for the cap on all handlers. */
@@ -34,7 +42,8 @@ export function capIdOf({ scope }: Names, name: string, key: string | null): str
 
 /** Returns the time after which a sweep looks for dead entries in the record. */
 export function dueAtMsOf(entries: readonly CapEntry[]): number {
-  return entries.reduce((oldestMs, { atMs }) => Math.min(oldestMs, atMs), Infinity) + EXPIRY_MS;
+  return entries.reduce((oldestMs, { atMs }) => Math.min(oldestMs, atMs), Infinity) +
+    SILENT_AFTER_MS;
 }
 
 export function encodeEntries(entries: readonly CapEntry[]): Uint8Array {
@@ -48,7 +57,7 @@ export function decodeEntries(data: Uint8Array): readonly CapEntry[] | undefined
 }
 
 function isEntry(value: unknown): value is CapEntry {
-  const { worker, held, wanted, max, atMs } = Object(value);
+  const { worker, held, wanted, max, atMs, leaseMs = 0 } = Object(value);
   return typeof worker === "string" && max >= 1 &&
-    [held, wanted, max, atMs].every((count) => Number.isSafeInteger(count) && count >= 0);
+    [held, wanted, max, atMs, leaseMs].every((count) => Number.isSafeInteger(count) && count >= 0);
 }

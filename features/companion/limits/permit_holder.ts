@@ -22,7 +22,7 @@ import type { Names } from "../store/names.ts";
 import type { TimerSwap, TimerVersion } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
 import { Cap, type Plan } from "./cap.ts";
-import { capIdOf, dueAtMsOf, encodeEntries } from "./cap_record.ts";
+import { capIdOf, dueAtMsOf, encodeEntries, MAX_LEASE_MS } from "./cap_record.ts";
 
 /** The limit of `CompanionStore.find`. */
 const MAX_CAPS_PER_SYNC = 500;
@@ -56,6 +56,7 @@ export class StoredPermits implements PermitHolder {
   readonly #worker: string = uuid().replaceAll("-", "").slice(-16);
   readonly #phaseMs: number;
   #writeCount = 0;
+  #leaseMs = 0;
   /** Every cap that the worker needs or sweeps, by id. */
   readonly #caps: Map<string, Cap> = new Map();
   readonly #capsByKey: Map<CapKey, Cap> = new Map();
@@ -125,8 +126,9 @@ export class StoredPermits implements PermitHolder {
     };
   }
 
-  want(waiting: ReadonlyMap<CapKey, number>): void {
+  want(waiting: ReadonlyMap<CapKey, number>, leaseMs: number): void {
     if (this.#isClosed) return;
+    this.#leaseMs = Math.min(Math.max(this.#leaseMs, leaseMs), MAX_LEASE_MS);
     const nowMs = this.#nowMs;
     for (const key of waiting.keys()) if (!this.#capsByKey.has(key)) this.#addCap(key);
     for (const [key, cap] of this.#capsByKey) {
@@ -241,6 +243,7 @@ export class StoredPermits implements PermitHolder {
       unixMs: Math.floor(clock.now()),
       mayGain: nowMs >= this.#gainsFromMs,
       phaseMs: this.#phaseMs,
+      leaseMs: this.#leaseMs,
     };
     const writes: { readonly swap: TimerSwap; readonly plan: Plan }[] = [];
     const removals: TimerVersion[] = [];

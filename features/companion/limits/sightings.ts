@@ -1,11 +1,9 @@
 /**
- * Finds the dead entries of a cap's record without comparing clocks. An entry is dead once this
- * worker has seen it unchanged for `EXPIRY_MS` while the store answered, so an outage expires none.
+ * Measures how long the entries of a cap's record have been unchanged, without comparing clocks. It
+ * counts only the time in which the store answered, so an outage expires no entry.
  *
  * @module
  */
-
-import { EXPIRY_MS } from "./cap_record.ts";
 
 /** A longer gap between two reads counts as this, because the store may have been down meanwhile. */
 const MAX_COUNTED_GAP_MS = 4_000;
@@ -26,8 +24,8 @@ export class Sightings {
     }));
   }
 
-  isDead(stamp: string): boolean {
-    return this.#unchangedMs.get(stamp)! >= EXPIRY_MS;
+  unchangedMsOf(stamp: string): number {
+    return this.#unchangedMs.get(stamp)!;
   }
 
   /** Starts over, because the store has failed. */

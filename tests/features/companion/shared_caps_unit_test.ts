@@ -136,8 +136,11 @@ test("a failure of the store while the worker was idle does not make it unready 
     assert.deepEqual(bq.health().reasons, []);
   }));
 
-for (const [end, maxWaitMs] of [["is killed", 20_000], ["stops", 500]] as const) {
-  test(`when a worker ${end}, its permit is in use again within ${maxWaitMs} ms`, () =>
+// A killed worker renewed its permit at most four seconds before, for the 30 s lease of `memory()`.
+for (
+  const [end, minWaitMs, maxWaitMs] of [["is killed", 26_000, 32_000], ["stops", 0, 500]] as const
+) {
+  test(`when a worker ${end}, its permit is in use again after ${minWaitMs} to ${maxWaitMs} ms`, () =>
     withFleet(async (fleet) => {
       const first = fleet.start(ONE_AT_A_TIME);
       await fleet.publish(1, () => ({ ms: 5_000 }));
@@ -147,11 +150,30 @@ for (const [end, maxWaitMs] of [["is killed", 20_000], ["stops", 500]] as const)
       await fleet.clock.advance(3_000);
       if (end === "stops") void first.bq.close();
       else first.kill();
-      await fleet.clock.advance(25_000);
+      await fleet.clock.advance(40_000);
       const waitMs = fleet.runs[1]!.fromMs - fleet.runs[0]!.toMs;
-      assert.ok(waitMs >= 0 && waitMs <= maxWaitMs, `the permit was idle for ${waitMs} ms`);
+      assert.ok(waitMs >= minWaitMs && waitMs <= maxWaitMs, `the permit was idle for ${waitMs} ms`);
     }));
 }
+
+test("a silent worker keeps the permit that it holds, but loses its claim to others", () =>
+  withFleet(async (fleet) => {
+    const concurrency = { max: 4, shared: { max: 4 } };
+    fleet.start({ concurrency });
+    await fleet.publish(1, () => ({ ms: 60_000 }));
+    await fleet.clock.advance(1_000);
+    const { network } = fleet;
+    fleet.network = (call) =>
+      call.worker === 0 ? Promise.reject(new Error("refused")) : network(call);
+    fleet.start({ concurrency });
+    await fleet.publish(100, () => ({ ms: 1_000 }));
+    await fleet.clock.advance(25_000);
+    fleet.network = network;
+
+    assert.equal(peakOf(fleet.runs), 4);
+    assert.equal(peakOf(fleet.runs.filter(({ worker }) => worker === 1)), 3);
+    await fleet.clock.advance(40_000);
+  }));
 
 test("a worker that stops during a write leaves no record", () =>
   withFleet(async (fleet) => {

@@ -22,8 +22,10 @@ import { type HandlerCall, QUEUE, type World } from "./world.ts";
 /** The time after which a killed worker's claims in the stores have expired. */
 const CLAIMS_EXPIRE_MS = 35_000;
 
-/** The time within which a dead worker's permits of shared caps are in use again. */
-const PERMITS_EXPIRE_MS = 20_000;
+/** The time within which a dead worker's permits of shared caps are in use again: its lease, and 5 s. */
+const PERMITS_EXPIRE_MS = 95_000;
+/** The time after an outage in which a worker's last call for its permits may still have failed. */
+const RETRY_MS = 6_000;
 
 export class Client {
   readonly name: string;
@@ -134,6 +136,7 @@ export class Client {
       if (isAlone) item.crashesAlone++;
     }
     this.#recordCutOff();
+    if (this.shared) this.#world.excuseWaitsUntil(this.#world.time.nowMs + PERMITS_EXPIRE_MS);
     this.#exit();
   }
 
@@ -143,8 +146,14 @@ export class Client {
     this.clock.freeze();
     for (const taken of this.held.values()) if (taken.isRunning) taken.work.running--;
     this.held.clear();
-    // A handler that outlives the shutdown keeps its permits, which then have to expire.
-    if (this.shared && this.calls.size > 0) {
+    // A handler that outlives the shutdown keeps its permits, which then have to expire. So do those
+    // that an outage keeps the worker from returning.
+    const { stores, time: { nowMs } } = this.#world;
+    const wasInOutage = stores.outages.some(({ store, client = this, fromMs, untilMs }) =>
+      store === "companion" && client === this && fromMs <= nowMs &&
+      this.stoppedAtMs < untilMs + RETRY_MS
+    );
+    if (this.shared && (this.calls.size > 0 || wasInOutage)) {
       this.#world.excuseWaitsUntil(this.#world.time.nowMs + PERMITS_EXPIRE_MS);
     }
     this.calls.clear();

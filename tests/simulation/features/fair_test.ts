@@ -102,3 +102,11 @@ test("a worker that stops while the line is full may requeue its buffer, althoug
   const { seen } = await expectGreen(2_500_631, "features");
   assert.ok(seen.has("line full at a stop"), "the seed no longer produces this situation");
 });
+
+test("a worker looks past the messages that it could not move to the line", async () => {
+  for (const seed of [2_500_432, 2_500_634]) await expectGreen(seed, "features");
+});
+
+test("entries that are put back do not hide behind a line whose numbering has restarted", async () => {
+  await expectGreen(2_500_418, "features");
+});

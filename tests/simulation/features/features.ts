@@ -281,6 +281,7 @@ export function drawFeatures(world: World): void {
   const required = [
     ...drawRequiredFeatures(world),
     ...(world.has("several queues") ? ["priority"] : []),
+    ...(world.has("all limits") ? ["rate limit", "shared limit"] : []),
   ];
   // Some histories get fewer features. Fewer waits then have an excuse, so the checks are stricter.
   const shareFactor = chance.pick([0.3, 1]);

@@ -17,7 +17,7 @@ import { test } from "../../fixtures/harness.ts";
 import { expectGreen } from "../report.ts";
 import { BROKERS } from "./brokers.ts";
 import { SEEDS, SHORT_SEEDS } from "./extent.ts";
-import { FIRST_PRIORITY_SEED } from "./seeds.ts";
+import { FIRST_COMBINED_SEED, FIRST_PRIORITY_SEED } from "./seeds.ts";
 
 const SEEDS_PER_TEST = 250;
 const SHORT_RUN_PRIORITY_SEEDS = 60;
@@ -50,3 +50,17 @@ for (const seed of [4_000_068, 4_500_063]) {
     await expectGreen(seed, "features");
   });
 }
+
+const COMBINED_SEEDS = Math.ceil(PRIORITY_SEEDS / 4);
+
+test(
+  `every rule holds in ${COMBINED_SEEDS} histories with an order, a cap and a shared rate`,
+  async () => {
+    const unseenLabels = new Set(["feature fair", "feature key cap", "feature total cap"]);
+    for (let seed = FIRST_COMBINED_SEED; seed < FIRST_COMBINED_SEED + COMBINED_SEEDS; seed++) {
+      for (const label of (await expectGreen(seed, "features")).seen) unseenLabels.delete(label);
+    }
+    assert.deepEqual([...unseenLabels], [], `no seed covers: ${[...unseenLabels].join(", ")}`);
+  },
+  { timeoutMs: 900_000 },
+);

@@ -30,12 +30,19 @@ export const FIRST_CAPPED_SEED = 3_000_001;
  */
 export const FIRST_PRIORITY_SEED = 4_000_001;
 
+/**
+ * From this seed on, every history has `priority`, a shared cap and a shared rate limit together.
+ * Every third also has fair queues.
+ */
+export const FIRST_COMBINED_SEED = 5_000_001;
+
 export function hasSharedCap(seed: number): boolean {
+  if (seed >= FIRST_COMBINED_SEED) return true;
   return seed >= FIRST_PRIORITY_SEED ? seed % 3 === 0 : seed >= FIRST_CAPPED_SEED;
 }
 
 export function hasFairQueue(seed: number): boolean {
-  if (seed >= FIRST_PRIORITY_SEED) return false;
+  if (seed >= FIRST_PRIORITY_SEED) return seed >= FIRST_COMBINED_SEED && seed % 3 === 0;
   return seed >= FIRST_CAPPED_SEED ? seed % 5 === 0 : seed >= FIRST_FAIR_SEED;
 }
 

@@ -18,6 +18,7 @@ import { type BrokerKind, BROKERS, FAIR_BROKERS, TIERLESS_BROKERS } from "./brok
 import type { Client } from "./client.ts";
 import {
   FIRST_CAPPED_SEED,
+  FIRST_COMBINED_SEED,
   FIRST_FLEET_SEED,
   FIRST_PRIORITY_SEED,
   hasFairQueue,
@@ -162,6 +163,7 @@ export class World {
     this.isFleet = seed >= FIRST_FLEET_SEED && seed < FIRST_CAPPED_SEED;
     if (hasSharedCap(seed)) this.features.add("shared cap");
     if (seed >= FIRST_PRIORITY_SEED) this.features.add("several queues");
+    if (seed >= FIRST_COMBINED_SEED) this.features.add("all limits");
     this.usesDefaults = usesDefaults(seed);
     const brokers = this.usesDefaults ? [...BROKERS, ...TIERLESS_BROKERS] : BROKERS;
     this.brokerKind = chance.pick(this.isFair ? FAIR_BROKERS : brokers);

@@ -14,8 +14,8 @@ import type { Client } from "../client.ts";
 import type { Tenant } from "../work.ts";
 import type { HandlerCall, Rule, World } from "../world.ts";
 
-/** A worker is taken for dead this long after its last renewal. */
-const EXPIRY_MS = 15_000;
+/** A worker is taken for dead this long after its last renewal, as its messages have no lease. */
+const EXPIRY_MS = 90_000;
 /** A worker renews every 3 s, at the next of its reads, which are up to a second apart. */
 const MAX_RENEWAL_GAP_MS = 4_000;
 /** A worker starts nothing on permits that it last renewed this long ago. */

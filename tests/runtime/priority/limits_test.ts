@@ -1,0 +1,122 @@
+/**
+ * Tests `priority` together with caps and rate limits (`runtime/priority/key_permits.ts`,
+ * `rate_claim.ts` and `runtime/flow/key_claims.ts`).
+ *
+ * @module
+ * @level unit
+ */
+
+import assert from "node:assert/strict";
+import type { RunOptions } from "@bq/core";
+import {
+  type Fleet,
+  key,
+  keyPeakOf,
+  type Member,
+  URN,
+  withFleet,
+} from "../../features/companion/fleet_fixture.ts";
+import { test } from "../../fixtures/harness.ts";
+
+const STRICT = ["paid", "free"];
+const ORDERS = { "a strict order": STRICT, weights: { paid: 4, free: 1 } };
+
+function start(fleet: Fleet, run: RunOptions): Member {
+  const member = fleet.member({});
+  void member.bq.handle(URN, member.work).run(run);
+  return member;
+}
+
+function startsOf(fleet: Fleet, queue: string, fromMs: number): number {
+  return fleet.runs.filter((run) => run.queue === queue && run.fromMs >= fromMs).length;
+}
+
+for (const [order, priority] of Object.entries(ORDERS)) {
+  for (const shared of [undefined, { max: 8 }, { perKey: 3 }]) {
+    test(`perKey counts in all queues, with ${order} and the caps ${JSON.stringify(shared)}`, () =>
+      withFleet(async (fleet) => {
+        for (const queue of STRICT) {
+          await fleet.publish(30, (n) => ({ key: `account-${n % 3}`, ms: 100 + n }), queue);
+        }
+        const concurrency = { max: 10, perKey: 1, key, ...shared && { shared } };
+        const { bq } = start(fleet, { priority, concurrency });
+        await fleet.clock.advance(4_000);
+
+        assert.equal(fleet.runs.length, 60);
+        assert.equal(keyPeakOf(fleet.runs), 1);
+        for (const line of Map.groupBy(fleet.runs, (run) => run.queue + run.key).values()) {
+          assert.deepEqual(line, line.toSorted((a, b) => a.n - b.n));
+        }
+        assert.equal("shared" in bq.health().queues[0]!, shared !== undefined);
+      }));
+  }
+
+  for (const shared of [false, true]) {
+    const limit = shared ? "shared" : "local";
+    test(`a capped queue leaves the rest of a ${limit} rate to the other, with ${order}`, () =>
+      withFleet(async (fleet) => {
+        await fleet.publish(60, () => ({ key: "paying", ms: 500 }), "paid");
+        await fleet.publish(400, (n) => ({ key: `free-${n % 20}`, ms: 100 }), "free");
+        const rateLimit = { max: 20, perMs: 1_000, shared };
+        start(fleet, { priority, concurrency: { max: 10, perKey: 2, key }, rateLimit });
+        await fleet.clock.advance(11_950);
+
+        // In these ten seconds the limit has 200 starts, and the paying key can use 40.
+        const [paid, free] = [startsOf(fleet, "paid", 2_000), startsOf(fleet, "free", 2_000)];
+        assert.ok(paid >= 36 && paid + free >= 180, `${paid} paid and ${free} free starts`);
+      }));
+  }
+}
+
+test("a key's paid messages pass its free backlog, and keep the key until they are done", () =>
+  withFleet(async (fleet) => {
+    await fleet.publish(20, () => ({ key: "one", ms: 100 }), "free");
+    start(fleet, { priority: STRICT, concurrency: { max: 4, perKey: 1, key } });
+    await fleet.clock.advance(450);
+    const earlierCount = fleet.runs.length;
+    await fleet.publish(5, () => ({ key: "one", ms: 100 }), "paid");
+    await fleet.clock.advance(600);
+    const queues = fleet.runs.slice(earlierCount).map(({ queue }) => queue);
+    assert.deepEqual(queues, [...Array(5).fill("paid"), "free"]);
+  }));
+
+for (const [shared, workerCount] of [[false, 1], [true, 1], [true, 3]] as const) {
+  const limit = shared ? "shared" : "local";
+  test(`a key's ${limit} rate goes to the higher queue first, with ${workerCount} workers`, () =>
+    withFleet(async (fleet) => {
+      await fleet.publish(200, () => ({ key: "shop", ms: 20 }), "free");
+      const rateLimit = { max: 5, perMs: 1_000, key, shared };
+      const run = { priority: STRICT, concurrency: 10, rateLimit };
+      const members = Array.from({ length: workerCount }, () => start(fleet, run));
+      // Only the first worker gets the paid messages, so the others learn of them from the store.
+      for (const { bq } of members.slice(1)) bq.pause("paid");
+      await fleet.clock.advance(2_300);
+      const earlierCount = fleet.runs.length;
+      await fleet.publish(15, () => ({ key: "shop", ms: 20 }), "paid");
+      await fleet.clock.advance(7_000);
+
+      const queues = fleet.runs.slice(earlierCount).map(({ queue }) => queue);
+      assert.deepEqual(queues.slice(0, 20), [...Array(15).fill("paid"), ...Array(5).fill("free")]);
+    }));
+}
+
+test("a claimed key does not hold up the lower queue's other keys", () =>
+  withFleet(async (fleet) => {
+    await fleet.publish(100, () => ({ key: "shop", ms: 20 }), "paid");
+    const rateLimit = { max: 5, perMs: 1_000, key, shared: true };
+    start(fleet, { priority: STRICT, concurrency: 10, rateLimit });
+    await fleet.clock.advance(1_500);
+    await fleet.publish(20, (n) => ({ key: `other-${n}`, ms: 20 }), "free");
+    await fleet.clock.advance(400);
+    assert.equal(startsOf(fleet, "free", 0), 20);
+  }));
+
+test("a queue does not report idle handlers while another queue uses the slots", () =>
+  withFleet(async (fleet) => {
+    await fleet.publish(200, () => ({ key: "one", ms: 20_000 }), "paid");
+    await fleet.publish(3, (n) => ({ key: `free-${n}`, ms: 20_000 }), "free");
+    const { seen } = start(fleet, { priority: STRICT, concurrency: { max: 4, perKey: 1, key } });
+    await fleet.clock.advance(15_000);
+    assert.equal(fleet.runs.length, 4);
+    assert.deepEqual(seen.of("warning"), []);
+  }));

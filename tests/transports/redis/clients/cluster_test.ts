@@ -62,7 +62,8 @@ test("a node-redis cluster that is closed while it connects keeps no node", asyn
     defaults: { maintNotifications: "disabled" },
   });
   const client = nodeRedisClient(cluster.on("error", () => {}));
-  await Promise.all([client.connect?.(), client.close?.()]);
+  // node-redis rejects a connect that a close has interrupted.
+  await Promise.allSettled([client.connect?.(), client.close?.()]);
   assert.deepEqual(cluster.masters.map(({ address }) => address), []);
 }, { ignore });
 

@@ -126,6 +126,11 @@ export class Feeder {
     return this.#releasedFingerprints.delete(fingerprintBody(body));
   }
 
+  /** Returns true if another worker seems to have released this message. See `returns.ts`. */
+  takeIfReturning(key: Key, body: Uint8Array): boolean {
+    return this.#picker.returns.take(key, body);
+  }
+
   /**
    * Records messages from the broker. They count even if they did not come from the line, so that a
    * backlog on the broker cannot starve the line.
@@ -217,7 +222,7 @@ export class Feeder {
     const publishUntilMs = host.clock.elapsed() + LEASE_MS - REMOVAL_RESERVE_MS;
     const picked = await this.#picker.claim(max);
     if (picked === undefined) return this.#setBackoff("emptyLine", EMPTY_LINE_BACKOFF_MS);
-    const { toRelease, skipped, spare, unreadable, isFutile } = picked;
+    const { toRelease, skipped, spare, kept, unreadable, isFutile } = picked;
     if (isFutile) this.#backOffForFullKeys();
     else this.#setBackoff("none", 0);
     const messages = toRelease.map(({ message }) => message);
@@ -242,6 +247,7 @@ export class Feeder {
     });
     await line.convertToTimers([...unsent, ...unreadable]);
     await line.putBackUnreleased(spare, skipped);
+    await line.putBackInFront(kept);
   }
 
   #rememberReleased(messages: readonly Timer["message"][]): void {

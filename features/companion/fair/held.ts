@@ -17,6 +17,8 @@ import type { Rounds } from "./rounds.ts";
 
 /** A received message that is waiting in the buffer, or is being moved. */
 export interface HeldMessage extends IncomingMessage {
+  /** True if this worker has released the message, so that it has waited for its turn. */
+  readonly hasHadTurn: boolean;
   /** False if a copy in the line would lose information, such as the message's crash count. */
   readonly isMovable: boolean;
   /** When the message arrived, by `Clock.elapsed`. */

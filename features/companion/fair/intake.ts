@@ -517,6 +517,7 @@ export class Intake {
         delivery,
         key: keyResult?.key,
         hasHadTurn: isDue,
+        goesToFront: isDue || this.#feeder.takeIfReturning(keyResult?.key, delivery.body),
         isMovable,
         sinceMs,
         isLost: false,

@@ -52,8 +52,8 @@ export interface LineParts {
 export interface IncomingMessage {
   readonly delivery: Delivery;
   readonly key: string | undefined;
-  /** True if the message has already waited for its turn, so that it goes to the front. */
-  readonly hasHadTurn: boolean;
+  /** True if the message has already waited in the line. */
+  readonly goesToFront: boolean;
   /** Set by `add` if another timer has this message's id, so that the next `add` uses a new id. */
   isIdTaken?: true;
 }
@@ -149,8 +149,8 @@ export class Line {
       if (isUncertain(asError(error))) return { entries, isUncertain: true };
       throw error;
     } finally {
-      for (const [index, { key, hasHadTurn: isDue }] of messages.entries()) {
-        if (written && !written[index] && !isDue) this.rounds.undo(key);
+      for (const [index, { key, goesToFront }] of messages.entries()) {
+        if (written && !written[index] && !goesToFront) this.rounds.undo(key);
       }
     }
     for (const [index, message] of messages.entries()) {
@@ -261,6 +261,30 @@ export class Line {
     ]);
   }
 
+  /** Puts claimed entries back before all others, one of each key in a round, in their order. */
+  putBackInFront(
+    kept: readonly { readonly entry: StoredTimer; readonly key: string | undefined }[],
+  ): Promise<void> {
+    const byKey = Map.groupBy(kept, ({ key }) => key);
+    const { head } = this.rounds;
+    this.rounds.rewind(new Map([...byKey].map(([key, { length }]) => [key, length])));
+    return this.putBack(
+      [...byKey.values()].flatMap((group) =>
+        group.map(({ entry }, index) => [entry, head - group.length + index] as const)
+      ),
+    );
+  }
+
+  /** Returns up to `max` unclaimed entries, from the head of the line or after an entry. */
+  async listWaiting(max: number, after: StoredTimer | undefined): Promise<StoredTimer[]> {
+    const range = { max, maxBytes: MAX_BATCH_BYTES, ...(after && { after }) };
+    const entries = await this.#parts.calls.call(
+      "read a fair queue",
+      (store, signal) => store.list(this.name, range, signal),
+    );
+    return entries.filter(({ dueAtMs }) => dueAtMs < CLAIMED_OFFSET);
+  }
+
   /** Puts claimed entries back into the line, each in the given round. */
   async putBack(
     placements: readonly (readonly [entry: StoredTimer, round: number])[],
@@ -324,7 +348,7 @@ export class Line {
    * `due_at` in the entry's data is the time of the move.
    */
   #createEntry(
-    { delivery, key, hasHadTurn: isDue, isIdTaken }: IncomingMessage,
+    { delivery, key, goesToFront, isIdTaken }: IncomingMessage,
     keptIds: Set<string>,
   ): StoredTimer {
     const { host: { clock, transport }, names, writer } = this.#parts;
@@ -339,7 +363,7 @@ export class Line {
       ...timer,
       id: keepsId ? timer.id : timer.version,
       queue: this.name,
-      dueAtMs: isDue ? this.rounds.head - 1 : this.rounds.reserveRound(key),
+      dueAtMs: goesToFront ? this.rounds.head - 1 : this.rounds.reserveRound(key),
     };
   }
 }

@@ -16,12 +16,11 @@ import { NO_HEADERS } from "../../../transports/kit/rules.ts";
 import type { StoredTimer } from "../store/store.ts";
 import { decodeTimer, type Timer } from "../timers/timer.ts";
 import type { Demand } from "./demand.ts";
+import { KeptEntries, SMALL_CLAIM_SIZE } from "./kept_entries.ts";
 import type { KeyRoom } from "./key_room.ts";
 import { type Line, MAX_BATCH_SIZE } from "./line.ts";
+import { Returns } from "./returns.ts";
 import { type Key, Turns } from "./turns.ts";
-
-/** A claim of this size is cheap and may find new keys, so caps never shrink a claim below it. */
-const SMALL_CLAIM_SIZE = 20;
 
 /** After a costly claim, the next waits up to this fraction of the quickest key's mean run. */
 const GAP_FRACTION = 1 / 20;
@@ -41,6 +40,8 @@ export interface Picked {
   readonly skipped: ClaimedEntry[];
   /** Entries claimed to allow for skips that did not happen. They keep their turns. */
   readonly spare: ClaimedEntry[];
+  /** Entries that go back to the front of the line, in order. See `kept_entries.ts`. */
+  readonly kept: ClaimedEntry[];
   readonly unreadable: StoredTimer[];
   /** True if the claim met a full key, found no new key, and no recent key was running low. */
   readonly isFutile: boolean;
@@ -49,9 +50,13 @@ export interface Picked {
 /** Picks entries for one subscription. */
 export class Picker {
   readonly turns: Turns = new Turns();
+  readonly returns: Returns = new Returns();
   readonly #line: Line;
   readonly #demand: Demand;
   readonly #worker: CompanionWorker;
+  readonly #kept: KeptEntries = new KeptEntries();
+  /** Where the search for hidden keys continues, and how many entries lie before that. */
+  #search: { readonly after: StoredTimer; readonly depth: number } | undefined;
   /** The key of each released message that may still be on its way to the worker, oldest first. */
   readonly #inTransitKeys: Key[] = [];
   /** The keys that `turns` has reported as new since an entry was last released. */
@@ -97,10 +102,9 @@ export class Picker {
 
   /** Claims enough entries to release up to `max`. Returns undefined if none is waiting. */
   async claim(max: number): Promise<Picked | undefined> {
-    const { shares } = this.#demand;
-    // After meeting full keys, claim a whole round (up to `MAX_BATCH_SIZE`) to reach the other keys.
-    const minSize = this.#fullKeySkips > 0 ? Math.round(this.turns.roundSize) : 0;
-    const size = Math.max(Math.min(max + shares.skipsBefore(max), this.#maxUsefulClaim()), minSize);
+    const isStuck = this.#wasFutile && !this.#kept.isEmpty && !this.anyKeyRunsLow();
+    if (isStuck) await this.#searchForHiddenKey(Math.max(max, SMALL_CLAIM_SIZE));
+    const size = this.#claimSize(max);
     this.#wasCostly = false;
     this.#wasFutile = false;
     this.#fullKeySkips = 0;
@@ -120,8 +124,36 @@ export class Picker {
     }
     const picked = filtersReleases
       ? this.#pick(decoded, max)
-      : { toRelease: decoded, skipped: [], spare: [], isFutile: false };
+      : { toRelease: decoded, skipped: [], spare: [], kept: [], isFutile: false };
     return entries.length > 0 ? { ...picked, unreadable } : undefined;
+  }
+
+  #claimSize(max: number): number {
+    if (!this.#kept.isEmpty) {
+      const room = this.#demand.keyRoom(this.#inTransitKeys);
+      return this.#kept.claimSize(this.turns.keys(), room, max);
+    }
+    // After meeting full keys, claim a whole round (up to `MAX_BATCH_SIZE`) to reach the other keys.
+    const minSize = this.#fullKeySkips > 0 ? Math.round(this.turns.roundSize) : 0;
+    const skipCount = this.#demand.shares.skipsBefore(max);
+    return Math.max(Math.min(max + skipCount, this.#maxUsefulClaim()), minSize);
+  }
+
+  /**
+   * Reads the next entries of the line, without claiming them. A key's first entry can lie far from
+   * the front, as after a drop of its earlier ones, and no claim would get past the kept entries.
+   */
+  async #searchForHiddenKey(count: number): Promise<void> {
+    const { after, depth = 0 } = this.#search ?? {};
+    const entries = await this.#line.listWaiting(count, after);
+    const room = this.#demand.keyRoom(this.#inTransitKeys);
+    const index = entries.findIndex(({ data }) => {
+      const message = orUndefined(() => decodeTimer(data).message);
+      return message === undefined || room.runsLow(this.#keyOf(message));
+    });
+    if (index >= 0) this.#kept.reach(depth + index + 1);
+    const last = index < 0 ? entries.at(-1) : undefined;
+    this.#search = last && { after: last, depth: depth + entries.length };
   }
 
   /**
@@ -172,7 +204,16 @@ export class Picker {
     if (due.length > 0) this.#alreadyReportedKeys.clear();
     this.#wasCostly = this.#fullKeySkips > Math.max(SMALL_CLAIM_SIZE, due.length) && !hasNewKey;
     this.#wasFutile = this.#fullKeySkips > 0 && !hasNewKey && !this.anyKeyRunsLow(room);
-    return { toRelease: due, skipped, spare, isFutile: this.#wasFutile };
+    // A slow key must give up its turns, so only the entries of full keys are worth keeping.
+    const mayKeep = skipped.length === this.#fullKeySkips &&
+      (skipped.length > 0 || !this.#kept.isEmpty);
+    const unreleased = mayKeep ? decoded.filter((candidate) => !due.includes(candidate)) : [];
+    const rest = this.#kept.tryKeep(decoded, unreleased)
+      ? { skipped: [], spare: [], kept: unreleased }
+      : { skipped, spare, kept: [] };
+    const lastByKey = new Map(rest.kept.length > 0 ? decoded.map((one) => [one.key, one]) : []);
+    for (const [key, { message }] of lastByKey) this.returns.recordClaim(key, message.body);
+    return { toRelease: due, ...rest, isFutile: this.#wasFutile };
   }
 
   #keyOf({ body, headers = NO_HEADERS, key = null }: Timer["message"]): Key {

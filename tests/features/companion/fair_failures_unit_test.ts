@@ -85,6 +85,7 @@ test("a message that the broker takes back during its move leaves no entry in th
     const state = {
       key: "a",
       hasHadTurn: false,
+      goesToFront: false,
       isMovable: true,
       sinceMs: -Infinity,
       isLost: false,
@@ -121,7 +122,7 @@ test("consume() with waitMs: 0 handles an entry that a dead worker had claimed",
     const [sample] = await Array.fromAsync(dead.transport.peek!("samples"));
     const delivery: Delivery = { queue: "default", body: sample!.body, headers: {}, counting: {} };
     const line = new Line(await linkOf(dead), "default");
-    await line.add([{ delivery, key: "a", hasHadTurn: false }]);
+    await line.add([{ delivery, key: "a", goesToFront: false }]);
     await line.claim(1);
     // Wait well past the claim's lease of 15 s.
     await clock.advance(120 * SECOND);

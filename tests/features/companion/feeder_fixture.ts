@@ -25,6 +25,7 @@ export async function setUpFeeder(
     delivery: { queue: "default", body: bytes(body), headers: {}, counting: {} },
     key: "a",
     hasHadTurn: false,
+    goesToFront: false,
   })));
   line.confirm(entries.filter((entry) => entry !== undefined));
   const shares = { skipsBefore: () => 0 };

@@ -93,9 +93,9 @@ export interface ConcurrencyOptions {
   /**
    * Serves the keys in rotation, so that the others do not wait for one key's whole backlog. It
    * requires a companion, into which the worker moves the backlog. A key's messages are then
-   * unordered.
+   * only roughly in order.
    *
-   * @default {false}
+   * @default {true with shared.perKey, where a queue can be fair; otherwise false}
    */
   readonly fair?: boolean;
   /**

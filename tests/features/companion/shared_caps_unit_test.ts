@@ -56,7 +56,8 @@ test("a key at its cap takes no slot and no attempt, so other keys run meanwhile
 
 test("a key with a backlog does not keep an older message of another key from the only slot", () =>
   withFleet(async (fleet) => {
-    fleet.start({ concurrency: { max: 1, key, shared: { perKey: 5 } }, prefetch: 10 });
+    const concurrency = { max: 1, key, fair: false, shared: { perKey: 5 } };
+    fleet.start({ concurrency, prefetch: 10 });
     await fleet.publish(50, (n) => ({ key: n === 3 ? "rare" : "busy", ms: 500 }));
     await fleet.clock.advance(3_000);
     assert.equal(fleet.runs.findIndex((run) => run.key === "rare"), 3);

@@ -182,7 +182,7 @@ export class Client {
     const key = ({ data }: { readonly data: Record<string, unknown> }): unknown => data.tenant;
     const store = this.#world.stores.limitsOf(this);
     const { shared } = this;
-    const byKey = (perKey || this.isFair) && { key, ...perKey, ...(this.isFair && { fair: true }) };
+    const byKey = (perKey || this.isFair) && { key, ...perKey, fair: this.isFair };
     return {
       concurrency: byKey || shared ? { max, ...byKey, ...(shared && { shared }) } : max,
       rateLimit: limits.map(({ isKeyed, isShared, ...limit }) => ({

@@ -49,6 +49,7 @@ import {
 import {
   ClientTracker,
   enableRawFetches,
+  failAtDeletedTopics,
   followLeaders,
   load,
   newProtocolMembers,
@@ -455,6 +456,7 @@ class Platformatic implements KafkaClient {
       for (const inDoubt of this.#inDoubtByWrite) inDoubt.add(keyOf(partition));
     });
     followLeaders(module, producer);
+    failAtDeletedTopics(module, producer);
     return this.#clients.add(module, producer);
   }
 

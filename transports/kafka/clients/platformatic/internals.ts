@@ -30,10 +30,12 @@ import { readFromLeader } from "../leader_read.ts";
 import { type HostChooser, HostOrder } from "./host_order.ts";
 
 /** The library version that the patches are tested with. */
-const TESTED_MINOR = "2.15";
+const TESTED_MINOR = "2.20";
 /** A partition's error codes in a produce response: NONE and NOT_LEADER_OR_FOLLOWER. */
 const NO_ERROR = 0;
 const NOT_LEADER = 6;
+/** The `apiId` of the error for a topic that does not exist. */
+const UNKNOWN_TOPIC = "UNKNOWN_TOPIC_OR_PARTITION";
 
 export type PlatformaticModule = typeof import("@platformatic/kafka");
 
@@ -507,6 +509,33 @@ export function followLeaders(module: PlatformaticModule, producer: Producer): v
           .catch(() => callback(error, response));
       });
     });
+}
+
+/**
+ * Makes a write to a deleted topic fail. After the broker's refusal, the library reloads the topic's
+ * metadata, and an idempotent producer would retry that until the topic exists again. The write
+ * would time out meanwhile, and then be stored after all.
+ */
+export function failAtDeletedTopics(module: PlatformaticModule, producer: object): void {
+  let wasTopicUnknown = false;
+  const unknownTopicFaultsOf = (error: unknown): MetadataFault[] =>
+    (Object(error).errors ?? []).filter(({ apiId }: MetadataFault) => apiId === UNKNOWN_TOPIC);
+  wrapRequest(module, producer, "Produce", (api) => (connection, ...args) => {
+    const callback = args.pop() as Callback;
+    api(connection, ...args, (error: unknown, response: unknown) => {
+      wasTopicUnknown ||= unknownTopicFaultsOf(error).length > 0;
+      callback(error, response);
+    });
+  });
+  wrapRequest(module, producer, "Metadata", (api) => (connection, ...args) => {
+    const callback = args.pop() as Callback;
+    api(connection, ...args, (error: unknown, response: unknown) => {
+      const faults = wasTopicUnknown ? unknownTopicFaultsOf(error) as Error[] : [];
+      if (!error) wasTopicUnknown = false;
+      if (faults.length === 0) return callback(error, response);
+      callback(new module.MultipleErrors("the topic was deleted", faults, { canRetry: false }));
+    });
+  });
 }
 
 async function connectToLeader(

@@ -19,7 +19,8 @@ async function withRepository(
     git: (...args: string[]) => Promise<string>;
   }) => Promise<void>,
 ) {
-  const folder = await Deno.makeTempDir();
+  await Deno.mkdir(`${root}/.out`, { recursive: true });
+  const folder = await Deno.makeTempDir({ dir: `${root}/.out` });
   const git = async (...args: string[]) => {
     const { code, output, stdout } = await run("git", args, { cwd: folder });
     assert.equal(code, 0, output);

@@ -110,7 +110,7 @@ export function yieldLimitOf(queue: string, order: QueueOrder): RateLimitOptions
   return { ...limit, name: `${limit.name}>${queue}`, max: UNREACHABLE_MAX };
 }
 
-/** Returns the `perKey` that a queue shares with the others in `priority`, unless a cap is lower. */
+/** Returns the `perKey` that the queues in `priority` share, if it is below any `shared.perKey`. */
 export function groupPerKeyOf({ flow, order }: ResolvedQueue): number | undefined {
   const perKey = flow.byKey?.perKey ?? Infinity;
   return order && perKey < (flow.shared?.perKey ?? Infinity) ? perKey : undefined;

@@ -215,6 +215,8 @@ export interface PermitHolder {
   isRenewed(key: CapKey): boolean;
   /** Returns true if the store's last answer was that the worker cannot have all that it wants. */
   isFull(key: CapKey): boolean;
+  /** Returns true if a queue that is ahead in `priority` waits for a key's permit. */
+  isWantedAhead?(key: string): boolean;
   /** Takes an idle permit, if there is one, and returns the function that gives it back. */
   take(key: CapKey): (() => void) | undefined;
   /**

@@ -67,7 +67,7 @@ export class Run {
   wasSkippedByMark = false;
   /** True while a job's `after` runs. The message must not be marked before its handler has run. */
   isListingParts = false;
-  /** True if a job's run has ended in `after` or its split, without calling the handler. */
+  /** True from the start of a job's `after` until its handler is called, which a split never does. */
   isSplitting = false;
   /** True if `idempotent` treats messages with other ids as duplicates of this one. */
   hasSharedKey = false;

@@ -78,6 +78,10 @@ export class LimitWaits {
     return this.#keptAsEvidence.size;
   }
 
+  hasWaitingFor(name: string): boolean {
+    return this.#groups.has(name);
+  }
+
   /** The longest wait that a limit has given a delivery here; Infinity if a key is paused. */
   get longestWaitMs(): number {
     return [...this.#groups.values()].reduce(

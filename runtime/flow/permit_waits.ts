@@ -194,7 +194,9 @@ export class PermitWaits {
     for (const active of this.#admitted) {
       const { batchRoute, key } = active.placement;
       if (!mayStart || this.#mustGiveUpPermits(active)) this.#takeBack(active);
-      else if (batchRoute && holder.idle(key!) < 0) this.#backlog.closeBatches();
+      else if (batchRoute && (holder.idle(key!) < 0 || holder.isWantedAhead?.(key!))) {
+        this.#backlog.closeBatches();
+      }
     }
     const demand = new Map<CapKey, number>();
     if (mayStart) this.#admitWaiting(demand);

@@ -241,15 +241,17 @@ export class RateLimits {
   /**
    * Keeps the lower queues of a strict `priority` from the key of a refused delivery.
    *
-   * @param brokerDelayMs Set if the delivery leaves the worker for that long.
+   * @param brokerDelayMs Set to claim the key until the delivery is back from the broker.
    */
-  claimKey({ limit, name, waitMs, isPause, unused }: Refusal, brokerDelayMs?: number): void {
-    // After an HTTP 429, the key still has starts for the lower queues.
-    if (this.#keyClaims === undefined || !limit.key || isPause || unused) return;
+  claimKey({ limit, name, waitMs, isPause, unused = 0 }: Refusal, brokerDelayMs?: number): void {
+    // A key that an HTTP 429 has paused, here or in another worker, has starts left for all queues.
+    if (this.#keyClaims === undefined || !limit.key || isPause || unused > 0) return;
     const store = this.#sharedCounters.find((counter) => counter.limit === limit)?.store;
     if (store?.failure) return;
     const isAway = brokerDelayMs !== undefined;
-    const wait = { waitMs: brokerDelayMs ?? waitMs, isAway, perMs: limit.perMs };
+    // If a message is away for longer, the key's earlier ones return before it, and claim in turn.
+    const nextTryMs = Math.min(brokerDelayMs ?? waitMs, waitMs + limit.perMs);
+    const wait = { waitMs: nextTryMs, isAway, perMs: limit.perMs };
     this.#keyClaims.claim(name, wait, store);
   }
 

@@ -207,6 +207,8 @@ export class SharedLimit {
     const noWorkersSignal = this.#env.noWorkersSignal();
     if (noWorkersSignal.aborted) return 0;
     const calledAtMs = clock.elapsed();
+    // Calls for other names may be held up with this one, and must not make it look punctual.
+    const usualMs = this.#lastCallMs;
     try {
       const { taken, left, waitMs, unused }: PausedGrant = await withTimeout(
         STORE_TIMEOUT_MS,
@@ -225,7 +227,10 @@ export class SharedLimit {
       if (taken > 0 || !this.#wasReadOnly) this.#consecutiveFailures = 0;
       this.failure = undefined;
       const nowMs = clock.elapsed();
-      if (this.#recordCall(nowMs - calledAtMs, taken > 0)) return this.#takeFromStore(name, count);
+      const durationMs = nowMs - calledAtMs;
+      if (taken > 0 || usualMs === undefined) this.#lastCallMs = durationMs;
+      const isLate = this.#isLate(durationMs - (usualMs ?? durationMs));
+      if (taken > 0 && isLate) return this.#takeFromStore(name, count);
       const pausedUntilMs = this.#lastAnswers.get(name)?.pausedUntilMs;
       // During a pause, a custom store answers as if the limit were used up, and does not report
       // `unused` (the starts left despite the pause). So keep the count from before the pause.
@@ -251,10 +256,8 @@ export class SharedLimit {
    * Returns true if a call's grant came too late to use, because its starts would fall into a later
    * period than the one that counts them. An even delay is harmless: it shifts all starts alike.
    */
-  #recordCall(durationMs: number, hasGranted: boolean): boolean {
-    const latenessMs = durationMs - (this.#lastCallMs ??= durationMs);
-    if (hasGranted) this.#lastCallMs = durationMs;
-    return hasGranted && latenessMs > Math.max(MIN_LATENESS_MS, this.#limit.perMs / 4);
+  #isLate(extraMs: number): boolean {
+    return extraMs > Math.max(MIN_LATENESS_MS, this.#limit.perMs / 4);
   }
 
   /** Starts a backoff and reports it. Further failures during that backoff are not reported. */

@@ -33,6 +33,7 @@ export class GroupPermits<User extends PermitUser> {
       idle: (key) => holder.idle(key),
       isRenewed: (key) => holder.isRenewed(key),
       isFull: (key) => holder.isFull(key),
+      isWantedAhead: (key) => this.#demandAhead(user, key) > holder.idle(key),
       take: (key) => {
         // The seats themselves order the starts under the total cap.
         if (key !== null && holder.idle(key) <= this.#demandAhead(user, key)) return undefined;

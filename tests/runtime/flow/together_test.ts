@@ -73,6 +73,28 @@ for (
     }));
 }
 
+test("a stall that delays the grants of several keys discards them all", () =>
+  withFleet(async (fleet) => {
+    const windows = new MemoryCompanionStore().rateLimits(fleet.clock);
+    const store: typeof windows = {
+      async take(name, request) {
+        const grant = await windows.take(name, request);
+        const nowMs = fleet.clock.elapsed();
+        await fleet.clock.sleep(nowMs >= 2_900 && nowMs < 3_900 ? 3_900 - nowMs : 1);
+        return grant;
+      },
+    };
+    await fleet.publish(30, (n) => ({ key: `shop-${n % 5}`, ms: 0 }));
+    fleet.start({ concurrency: 10, rateLimit: { max: 1, perMs: 1_000, key, store } });
+    await fleet.clock.advance(10_000);
+
+    assert.equal(fleet.runs.length, 30);
+    for (const runs of Map.groupBy(fleet.runs, (run) => run.key).values()) {
+      const gapsMs = runs.slice(1).map(({ fromMs }, n) => fromMs - runs[n]!.fromMs);
+      assert.ok(Math.min(...gapsMs) >= 990, `the gaps were ${gapsMs}`);
+    }
+  }));
+
 test("a job's split does not close a circuit that its parts have opened", () =>
   withFleet(async (fleet) => {
     const { bq, seen } = fleet.member({ circuitBreaker: { window: 2 }, maxAttempts: 20 });

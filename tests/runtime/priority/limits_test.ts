@@ -100,6 +100,29 @@ for (const [shared, workerCount] of [[false, 1], [true, 1], [true, 3]] as const)
     }));
 }
 
+test("a slow higher queue leaves the rest of a key's rate to the lower one", () =>
+  withFleet(async (fleet) => {
+    await fleet.publish(300, () => ({ key: "shop", ms: 1_000 }), "paid");
+    await fleet.publish(300, () => ({ key: "shop", ms: 20 }), "free");
+    const rateLimit = { max: 5, perMs: 1_000, key, shared: true };
+    start(fleet, { priority: STRICT, concurrency: 10, queues: { paid: 1, free: 10 }, rateLimit });
+    await fleet.clock.advance(39_950);
+    assert.ok(fleet.runs.length >= 180, `${fleet.runs.length} of 200 starts were used`);
+  }));
+
+test("a lower queue's batch stops waiting for more members when a higher one needs its key", () =>
+  withFleet(async (fleet) => {
+    const { bq, work } = fleet.member({});
+    const batchUrn = `${URN}-in-batch`;
+    bq.handle(URN, work).handleBatch(batchUrn, () => {}, { maxSize: 10, maxWaitMs: 5_000 });
+    void bq.run({ priority: STRICT, concurrency: { max: 4, perKey: 1, key } });
+    await bq.publish(batchUrn, { key: "one" }, { queue: "free" });
+    await fleet.clock.advance(500);
+    await fleet.publish(1, () => ({ key: "one", ms: 10 }), "paid");
+    await fleet.clock.advance(500);
+    assert.equal(startsOf(fleet, "paid", 0), 1);
+  }));
+
 test("a claimed key does not hold up the lower queue's other keys", () =>
   withFleet(async (fleet) => {
     await fleet.publish(100, () => ({ key: "shop", ms: 20 }), "paid");

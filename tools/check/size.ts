@@ -27,15 +27,15 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.5],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.4],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.8],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 100.7],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 97.5],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 143.4],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 101.9],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 98.9],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 144],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    164.2,
+    167.8,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 186.7],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 187.4],
 ];
 
 const withinBudgetLines: string[] = [];

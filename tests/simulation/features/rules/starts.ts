@@ -108,7 +108,11 @@ export class Starts implements Rule {
     const wastefulDeliveries =
       this.#deliveries.filter(({ work }) => work.mayBeSkipped || hasOutage).length;
     // A worker may waste a round of grants at a pause, at exit, and before it sees a cancellation.
-    const wastedRounds = this.#pauseCount + workers.length * (this.#world.has("cancel") ? 2 : 1);
+    // It also discards the grants that come late when the store has just become slow.
+    const slowdownCount =
+      stores.outages.filter(({ store, how }) => store === "limits" && how === "slow").length;
+    const wastedRounds = this.#pauseCount +
+      workers.length * ((this.#world.has("cancel") ? 2 : 1) + slowdownCount);
     const maxUnusedGrants = wastefulDeliveries + this.#refusedAtHandler + this.#deferredWhileSlow +
       wastedRounds * concurrency * batchSize;
     const unusedGrants = this.#grantCount - this.#handlerRuns;

@@ -84,6 +84,8 @@ export class Turns implements Rule {
     this.#hadTurn.add(work);
     if (this.#waits.delete(work) || work.tenant === "small" || !isFirstRun) return;
     for (const [smallWork, wait] of this.#waits) {
+      // Between queues, `priority` decides the order.
+      if (smallWork.queue !== work.queue) continue;
       // A message that was never in the line got its turn when it left the worker's receive buffer.
       const turnAtMs = this.#releasedAtMs.get(work) ?? passedOnAtMs;
       if (turnAtMs < wait.sinceMs + SWEEP_MS) continue;

@@ -677,11 +677,11 @@ test("the constructor accepts a key function with fair: false", async () => {
 test("reserveRound() gives a key consecutive rounds from the head, and limits the new keys in the head round", () => {
   const rounds = new Rounds();
   const reserveFor = (tenants: string[]) => tenants.map((tenant) => rounds.reserveRound(tenant));
-  rounds.observe(100);
+  rounds.observe(100, true);
   assert.deepEqual(reserveFor(["a", "a", "b", "a"]), [100, 101, 100, 102]);
 
   // The head advances to round 102, in which only "a" has a message.
-  rounds.observe(102);
+  rounds.observe(102, true);
   assert.deepEqual(reserveFor(["a", "b"]), [103, 102]);
 
   // At most 20 keys may join the head round, so that it can finish.
@@ -689,7 +689,7 @@ test("reserveRound() gives a key consecutive rounds from the head, and limits th
   assert.equal(newKeyRounds.at(-1), 103);
 
   // Once the line is empty, "a" starts at the head again.
-  rounds.observe(undefined);
+  rounds.observe(undefined, false);
   assert.equal(rounds.reserveRound("a"), rounds.head);
 });
 

@@ -34,7 +34,8 @@ for (let seed = 1; seed <= (IS_SHORT_RUN ? 6 : 120); seed++) {
         max: perKey + below(3),
         perKey,
       }][seed % 3]!;
-      const concurrency = { max: 1 + below(6), shared, ...shared.perKey && { key } };
+      // A fair queue would lose its backlog when the store comes back empty.
+      const concurrency = { max: 1 + below(6), shared, ...shared.perKey && { key, fair: false } };
 
       let hasFaults = true;
       let downUntilMs = 0;

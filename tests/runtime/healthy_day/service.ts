@@ -44,7 +44,12 @@ const LIMITS: Record<Variant, BabelQueueOptions> = {
   priority: { concurrency: 10 },
   fair: { concurrency: { max: 10, key: ({ data }) => data.owner, fair: true } },
   shared: {
-    concurrency: { max: 10, key: ({ data }) => data.owner, shared: { max: 20, perKey: 10 } },
+    concurrency: {
+      max: 10,
+      key: ({ data }) => data.owner,
+      fair: false,
+      shared: { max: 20, perKey: 10 },
+    },
     rateLimit: { max: 100, perMs: SECOND, shared: true },
     // A worker shifts its reads of the caps by a random time, which can change their number.
     random: () => 0,

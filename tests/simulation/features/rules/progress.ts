@@ -125,6 +125,8 @@ export class Progress implements Rule {
       if (!snapshot.mayStart(work) || trackWait(work) <= MAX_WAIT_MS) continue;
       if (work.isInLine && this.#isKeyBusy(work, snapshot.receiversFor(work))) {
         this.#world.log.seen.add("line waits behind a busy key");
+        // Otherwise a check just after its release would count this excused wait.
+        this.#unexcusedSinceMs.delete(work);
         continue;
       }
       const detail = `${work} ${snapshot.placeOf(work)}; ${snapshot.idleWorkers}`;

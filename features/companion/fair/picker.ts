@@ -32,6 +32,12 @@ interface ClaimedEntry {
   readonly key: Key;
 }
 
+/** An entry of the line, and the number of entries up to it. */
+interface SearchPosition {
+  readonly after: StoredTimer;
+  readonly depth: number;
+}
+
 /** The entries of one claim, grouped by what the feeder should do with them. */
 export interface Picked {
   /** Entries to release now. */
@@ -55,8 +61,12 @@ export class Picker {
   readonly #demand: Demand;
   readonly #worker: CompanionWorker;
   readonly #kept: KeptEntries = new KeptEntries();
-  /** Where the search for hidden keys continues, and how many entries lie before that. */
-  #search: { readonly after: StoredTimer; readonly depth: number } | undefined;
+  /** Where the search for hidden keys continues. */
+  #search: SearchPosition | undefined;
+  /** True if the last claim did not reach a key that runs low, as when others have kept entries. */
+  #hasMissedKey = false;
+  /** The keys of the last claim. */
+  #claimedKeys: ReadonlySet<Key> = new Set();
   /** The key of each released message that may still be on its way to the worker, oldest first. */
   readonly #inTransitKeys: Key[] = [];
   /** The keys that `turns` has reported as new since an entry was last released. */
@@ -103,7 +113,9 @@ export class Picker {
   /** Claims enough entries to release up to `max`. Returns undefined if none is waiting. */
   async claim(max: number): Promise<Picked | undefined> {
     const isStuck = this.#wasFutile && !this.#kept.isEmpty && !this.anyKeyRunsLow();
-    if (isStuck) await this.#searchForHiddenKey(Math.max(max, SMALL_CLAIM_SIZE));
+    if (this.#hasMissedKey) await this.#searchForHiddenKey(MAX_BATCH_SIZE, undefined);
+    else if (isStuck) await this.#searchForHiddenKey(Math.max(max, SMALL_CLAIM_SIZE), this.#search);
+    this.#hasMissedKey = false;
     const size = this.#claimSize(max);
     this.#wasCostly = false;
     this.#wasFutile = false;
@@ -143,8 +155,8 @@ export class Picker {
    * Reads the next entries of the line, without claiming them. A key's first entry can lie far from
    * the front, as after a drop of its earlier ones, and no claim would get past the kept entries.
    */
-  async #searchForHiddenKey(count: number): Promise<void> {
-    const { after, depth = 0 } = this.#search ?? {};
+  async #searchForHiddenKey(count: number, from: SearchPosition | undefined): Promise<void> {
+    const { after, depth = 0 } = from ?? {};
     const entries = await this.#line.listWaiting(count, after);
     const room = this.#demand.keyRoom(this.#inTransitKeys);
     const index = entries.findIndex(({ data }) => {
@@ -213,7 +225,11 @@ export class Picker {
       : { skipped, spare, kept: [] };
     const lastByKey = new Map(rest.kept.length > 0 ? decoded.map((one) => [one.key, one]) : []);
     for (const [key, { message }] of lastByKey) this.returns.recordClaim(key, message.body);
-    return { toRelease: due, ...rest, isFutile: this.#wasFutile };
+    const claimedKeys = new Set(decoded.map(({ key }) => key));
+    this.#hasMissedKey = rest.kept.length > 0 && this.#line.hasWaiting &&
+      [...this.#claimedKeys.difference(claimedKeys)].some((key) => room.runsLow(key));
+    this.#claimedKeys = claimedKeys;
+    return { toRelease: due, ...rest, isFutile: this.#wasFutile && !this.#hasMissedKey };
   }
 
   #keyOf({ body, headers = NO_HEADERS, key = null }: Timer["message"]): Key {

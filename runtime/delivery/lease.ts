@@ -74,7 +74,7 @@ export class LeaseKeeper {
     });
   }
 
-  /** Stops renewing. The result of an extension in flight is ignored. */
+  /** Stops renewing. An extension in flight no longer reports a loss, or prolongs the lease. */
   stop(): void {
     this.#generation++;
     this.#deadlines.remove(this.#timer);
@@ -99,8 +99,11 @@ export class LeaseKeeper {
     };
     const { delivery, subscription } = this.#leasedDelivery;
     callAsPromise(() => subscription.extend!(delivery)).then((newExpiryMs) => {
+      // Null means that the lease has already been lost. That still counts if renewing is resumed.
+      if (newExpiryMs === null) {
+        this.#expiresAtMs = Math.min(this.#expiresAtMs, this.#clock.elapsed());
+      }
       if (generation !== this.#generation) return;
-      // Null means that the lease has already been lost.
       if (newExpiryMs === null) return this.#reportLoss();
       this.#extendError = undefined;
       this.#expiresAtMs = toElapsedMs(newExpiryMs, this.#clock);

@@ -49,7 +49,7 @@ for (const name of ["kGetApi", "Reader", "Consumer"]) {
     const module = await load();
     assert.throws(() => assertInternals({ ...module, [name]: undefined }), {
       fatal: true,
-      message: /internals differ from the supported version, 2\.15/,
+      message: /internals differ from the supported version, 2\.20/,
     });
   });
 }

@@ -1,5 +1,5 @@
 /**
- * Tests that `shared.perKey` makes a queue fair, and that such a queue keeps each key's messages
+ * Tests that a fair queue under `shared.perKey` lets other keys pass, and keeps each key's messages
  * roughly in order (`features/companion/fair/kept_entries.ts` and `returns.ts`).
  *
  * @module
@@ -12,7 +12,7 @@ import { advanceUntilSettled } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type Fleet, key, withFleet } from "./fleet_fixture.ts";
 
-const CAPPED = { key, shared: { perKey: 5 } };
+const CAPPED = { key, fair: true, shared: { perKey: 5 } };
 
 /** Publishes `count` messages of a key, ten in each millisecond. */
 async function publishBacklog(fleet: Fleet, key: string, count: number, ms: number): Promise<void> {
@@ -53,11 +53,11 @@ test("with two workers, nine in ten messages are overtaken by less than a fifth 
     assert.ok(length <= 60, `${length} messages were far behind`);
   }));
 
-for (const [fair, isStarted] of [[undefined, true], [false, false]] as const) {
+for (const [fair, isStarted] of [[true, true], [false, false]] as const) {
   test(`under shared.perKey and fair: ${fair}, a small key passes a backlog: ${isStarted}`, () =>
     withFleet(async (fleet) => {
       await publishBacklog(fleet, "big", 500, 1_000);
-      fleet.start({ concurrency: { ...CAPPED, ...fair === false && { fair } } });
+      fleet.start({ concurrency: { ...CAPPED, fair } });
       await fleet.clock.advance(3_000);
       await fleet.publish(1, () => ({ key: "small", ms: 10 }));
       await fleet.clock.advance(1_000);

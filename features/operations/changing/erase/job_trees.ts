@@ -12,10 +12,10 @@ import type { Records } from "../../../jobs/record_store.ts";
 import { hasOtherUrn, isForeignTo } from "../../../jobs/split_messages.ts";
 import { readRecords } from "../jobs.ts";
 import type { Erasure } from "./context.ts";
-import { groupSightings, type Sighting } from "./message_search.ts";
+import type { JobClue } from "./message_search.ts";
 import { hasHandlerData } from "./record_scan.ts";
 
-export interface Job extends Pick<JobRecord, "state" | "updatedAtMs" | "parentId" | "timerId"> {
+export interface Job extends Pick<JobRecord, "state" | "updatedAtMs" | "parentId"> {
   readonly id: string;
   readonly queue: string | null;
   readonly group: { readonly seed: string; readonly total: number } | undefined;
@@ -32,6 +32,12 @@ export interface Tree {
   /** The parent of `top`, if it is not the customer's and may still read the result of `top`. */
   readonly neededBy: string | undefined;
 }
+
+type RecordFilter = (id: string, record: JobRecord) => boolean;
+
+/** Jobs are added in slices, so that the lookup tables of a slice are small and short-lived. */
+const JOBS_PER_SLICE = 1_000;
+const NO_PARTS: readonly Job[] = [];
 
 /** The customer's jobs, by the id of each job and part. */
 export class JobTrees {
@@ -53,32 +59,33 @@ export class JobTrees {
   }
 
   list(): Tree[] {
-    return [...new Set(this.#treesByJobId.values())].filter((tree) =>
-      this.get(tree.top.id) === tree
-    );
+    const trees: Tree[] = [];
+    for (const [id, tree] of this.#treesByJobId) if (id === tree.top.id) trees.push(tree);
+    return trees;
   }
 
-  /** Adds the jobs of the customer's messages. An outbox row has not started its job yet. */
-  async addJobsOf(sightings: readonly Sighting[]): Promise<void> {
-    const messagesById = groupSightings(
-      sightings.filter(({ owner, kind }) => owner === "customer" && kind !== "outboxRows"),
-      ({ id }) => id,
-    );
-    await this.#add(
-      await this.#read(
-        [...messagesById.keys()],
-        (id, record) => messagesById.get(id)!.some((message) => isMessageOf(record, message)),
-      ),
-    );
+  /** Adds the jobs of the customer's messages. It empties `clues` as it goes, to free memory. */
+  async addJobsOf(clues: JobClue[]): Promise<void> {
+    while (clues.length > 0) {
+      const cluesById = Map.groupBy(clues.splice(0, JOBS_PER_SLICE), ({ id }) => id);
+      await this.#add(
+        [...cluesById.keys()],
+        (id, record) => cluesById.get(id)!.some((clue) => isMessageOf(record, clue)),
+      );
+    }
   }
 
   async addTagged(ids: readonly string[]): Promise<void> {
     const { tag } = this.#erasure.customer;
-    const newIds = ids.filter((id) => !this.has(id));
-    await this.#add(await this.#read(newIds, (_, { erasure }) => erasure === tag));
+    for (let start = 0; start < ids.length; start += JOBS_PER_SLICE) {
+      const slice = ids.slice(start, start + JOBS_PER_SLICE);
+      await this.#add(slice, (_, { erasure }) => erasure === tag);
+    }
   }
 
-  async #add(jobs: ReadonlyMap<string, Job>): Promise<void> {
+  /** A part that is added before its parent has a tree of its own, until the parent's replaces it. */
+  async #add(ids: readonly string[], isWanted: RecordFilter): Promise<void> {
+    const jobs = await this.#read(ids.filter((id) => !this.has(id)), isWanted);
     const partsByParent = await this.#readDescendants(jobs);
     const partIds = new Set([...partsByParent.values()].flat().map(({ id }) => id));
     const tops = [...jobs.values()].filter(({ id }) => !partIds.has(id));
@@ -90,7 +97,7 @@ export class JobTrees {
         for (const part of partsByParent.get(id) ?? []) members.push(part);
       }
       const neededBy = neededIds.has(top.id) ? top.parentId : undefined;
-      const tree = { top, parts: members.slice(1), neededBy };
+      const tree = { top, parts: members.length > 1 ? members.slice(1) : NO_PARTS, neededBy };
       for (const { id } of members) this.#treesByJobId.set(id, tree);
     }
   }
@@ -127,7 +134,7 @@ export class JobTrees {
 
   async #read(
     ids: readonly string[],
-    isWanted: (id: string, record: JobRecord) => boolean = () => true,
+    isWanted: RecordFilter = () => true,
   ): Promise<Map<string, Job>> {
     const { customer, tracker } = this.#erasure;
     const jobs = new Map<string, Job>();
@@ -140,7 +147,8 @@ export class JobTrees {
 }
 
 /** Returns false if the record may belong to an earlier or a later job with the message's id. */
-function isMessageOf(record: JobRecord, message: Sighting): boolean {
+function isMessageOf(record: JobRecord, clue: JobClue): boolean {
+  const message = { ...clue, ...clue.traits };
   const { state, group, updatedAtMs } = record;
   if (isForeignTo(record, message) || hasOtherUrn(record, message)) return false;
   if (group && message.seed !== undefined && message.seed !== group.seed) return false;
@@ -149,13 +157,12 @@ function isMessageOf(record: JobRecord, message: Sighting): boolean {
 }
 
 function summarize(id: string, record: JobRecord, tag: string): Job {
-  const { state, updatedAtMs, parentId, timerId, queue = null, group, isDropped } = record;
+  const { state, updatedAtMs, parentId, queue = null, group, isDropped } = record;
   return {
     id,
     state,
     updatedAtMs,
     parentId,
-    timerId,
     queue,
     group: group && { seed: group.seed, total: group.total },
     isTagged: record.erasure === tag,

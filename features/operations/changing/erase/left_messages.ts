@@ -9,9 +9,9 @@ import type { BabelQueue } from "../../../../runtime/babel_queue.ts";
 import type { ErasureGap } from "../../model/erasure.ts";
 import { AWAIT_RETENTION, DRAIN_QUEUE, isLog } from "./broker_limits.ts";
 import { counted, queueGap } from "./gaps.ts";
-import type { Sighting } from "./message_search.ts";
+import type { Sighting, Traits } from "./message_search.ts";
 
-const NOUNS: Readonly<Record<Sighting["kind"], string>> = {
+const NOUNS: Readonly<Record<Traits["kind"], string>> = {
   outboxRows: "outbox row",
   schedules: "schedule",
   timers: "timer",
@@ -22,13 +22,14 @@ const NOUNS: Readonly<Record<Sighting["kind"], string>> = {
 export function leftMessageGaps(bq: BabelQueue, messages: readonly Sighting[]): ErasureGap[] {
   const groups = Map.groupBy(
     messages,
-    ({ kind, owner, status, queue }) => `${kind} ${owner === "shared" ? owner : status} ${queue}`,
+    ({ traits: { kind, owner, status, queue } }) =>
+      `${kind} ${owner === "shared" ? owner : status} ${queue}`,
   );
-  return [...groups.values()].map((group) => describe(bq, group[0]!, group.length));
+  return [...groups.values()].map((group) => describe(bq, group[0]!.traits, group.length));
 }
 
-function describe(bq: BabelQueue, message: Sighting, count: number): ErasureGap {
-  const { kind, owner, status, queue } = message;
+function describe(bq: BabelQueue, traits: Traits, count: number): ErasureGap {
+  const { kind, owner, status, queue } = traits;
   const things = counted(count, NOUNS[kind]);
   if (owner === "shared") {
     const text = `the id is in ${things} together with other customers' ids`;

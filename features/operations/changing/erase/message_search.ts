@@ -30,27 +30,37 @@ import {
 import type { Erasure } from "./context.ts";
 import type { Owner } from "./customer.ts";
 
-export interface Sighting {
+/** What many sightings have in common. They share one such object, to save memory. */
+export interface Traits {
   readonly kind: Exclude<ErasureKind, "jobs" | "parts">;
   readonly queue: string;
-  /** What removes it: the row's id, the schedule's name, or else the message's ref. */
-  readonly handle: string;
+  readonly urn: string;
   /** `held` by a worker or relay, `delayed` by the broker, or `fixed` where nothing may be dropped. */
   readonly status: "removable" | "held" | "delayed" | "fixed";
   /** True for a message in a fair queue's backlog, which is in the companion. */
   readonly isInBacklog?: boolean | undefined;
-  /** The id of a timer in the companion's store. */
-  readonly timerId?: string | undefined;
   readonly owner: Owner;
+}
+
+export interface Sighting {
+  readonly traits: Traits;
+  /** What removes it: the row's id, the schedule's name, or else the message's ref. */
+  readonly handle: string;
   readonly id: string;
-  readonly urn: string;
-  readonly seed: string | undefined;
-  readonly messageVersion: string;
-  readonly createdAtMs: number | null;
   readonly failedAtMs: number | null;
 }
 
-type Position = Pick<Sighting, "kind" | "handle" | "status" | "isInBacklog" | "timerId">;
+/**
+ * What shows whether a job's record belongs to one of the customer's messages. It is kept apart from
+ * the sighting, so that its memory is free once the record has been read.
+ */
+export interface JobClue extends Pick<Sighting, "traits" | "id"> {
+  readonly seed: string | undefined;
+  readonly messageVersion: string;
+  readonly createdAtMs: number | null;
+}
+
+type Position = Pick<Traits, "kind" | "status" | "isInBacklog"> & Pick<Sighting, "handle">;
 
 /** What a second search looks for: the messages of the customer's jobs, whatever their data. */
 interface JobMessages {
@@ -62,11 +72,13 @@ interface JobMessages {
 /** One search. Without `jobMessages`, it finds the messages that match the filter. */
 export class MessageSearch {
   readonly sightings: Sighting[] = [];
+  /** For the matches of the filter, except outbox rows, which have not started their jobs yet. */
+  readonly jobClues: JobClue[] = [];
   readonly gaps: ErasureGap[] = [];
   readonly #erasure: Erasure;
   readonly #queues: readonly string[] | undefined;
   readonly #jobMessages: JobMessages | undefined;
-  readonly #seenTimerIds: Set<string> = new Set();
+  readonly #traitsByText: Map<string, Traits> = new Map();
 
   constructor(
     erasure: Erasure,
@@ -81,9 +93,10 @@ export class MessageSearch {
   /** Follows the order in which a message moves. A failed attempt makes it a timer again. */
   async run(): Promise<this> {
     if (this.#jobMessages === undefined) await this.#searchOutbox();
-    await this.#searchTimers();
+    const seenTimerIds = new Set<string>();
+    await this.#searchTimers(seenTimerIds);
     await this.#searchBroker();
-    await this.#searchTimers();
+    await this.#searchTimers(seenTimerIds);
     return this;
   }
 
@@ -103,7 +116,7 @@ export class MessageSearch {
     }
   }
 
-  async #searchTimers(): Promise<void> {
+  async #searchTimers(seenTimerIds: Set<string>): Promise<void> {
     const { bq, records, tracker } = this.#erasure;
     if (records === undefined) return;
     const scheduleOf = await createScheduleFinder(records.link);
@@ -112,13 +125,13 @@ export class MessageSearch {
         for (const timer of page) {
           tracker.noteExamined(`the timers of '${queue}'`);
           const timerId = timer.record.id;
-          if (this.#seenTimerIds.has(timerId)) continue;
+          if (seenTimerIds.has(timerId)) continue;
           const message = new ParsedMessage(queue, timer, bq.internals.limits);
           this.#examine(message, () => {
-            this.#seenTimerIds.add(timerId);
+            seenTimerIds.add(timerId);
             const name = scheduleOf(timer);
             const kind = name === undefined ? "timers" : "schedules";
-            return { kind, handle: name ?? message.ref, status: "removable", timerId };
+            return { kind, handle: name ?? message.ref, status: "removable" };
           });
         }
       }
@@ -171,35 +184,19 @@ export class MessageSearch {
       fieldChecks.note(message, readings);
       if (!isMatch) return;
     } else if (isMatch && this.#jobMessages.matchedIds.has(id)) return;
-    const { kind, handle, status, isInBacklog, timerId } = locate();
-    this.sightings.push({
-      kind,
-      queue,
-      handle,
-      status,
-      isInBacklog,
-      timerId,
-      owner,
-      id,
-      urn: message.urn,
-      seed: seedOf(body),
-      messageVersion: versionOf(body),
-      createdAtMs: message.createdAtMs,
-      failedAtMs: message.deadLetter?.failedAtMs ?? null,
-    });
+    const { kind, handle, status, isInBacklog } = locate();
+    const failedAtMs = message.deadLetter?.failedAtMs ?? null;
+    const traits = this.#share({ kind, queue, urn: message.urn, status, isInBacklog, owner });
+    this.sightings.push({ traits, handle, id, failedAtMs });
+    if (this.#jobMessages !== undefined || owner !== "customer" || kind === "outboxRows") return;
+    const { createdAtMs } = message;
+    const [seed, messageVersion] = [seedOf(body), versionOf(body)];
+    this.jobClues.push({ traits, id, seed, messageVersion, createdAtMs });
   }
-}
 
-/** Like `Map.groupBy`, whose arrays reserve so much room that 100,000 groups of one need 15 MB. */
-export function groupSightings<Key>(
-  sightings: readonly Sighting[],
-  keyOf: (sighting: Sighting) => Key,
-): Map<Key, Sighting[]> {
-  const groups = new Map<Key, Sighting[]>();
-  for (const sighting of sightings) {
-    const key = keyOf(sighting);
-    if (groups.has(key)) groups.get(key)!.push(sighting);
-    else groups.set(key, [sighting]);
+  #share(traits: Traits): Traits {
+    const text = Object.values(traits).join("\n");
+    if (!this.#traitsByText.has(text)) this.#traitsByText.set(text, traits);
+    return this.#traitsByText.get(text)!;
   }
-  return groups;
 }

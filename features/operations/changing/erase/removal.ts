@@ -39,24 +39,25 @@ export class Removal {
     this.#erasure = erasure;
   }
 
+  /** It empties `trees` once they are erased, because the drops need the memory. */
   async remove({ messages, trees, orphans }: Survey): Promise<void> {
     const { bq, records, tracker } = this.#erasure;
-    for (const { kind, queue, handle } of messages) {
+    for (const { traits: { kind, queue }, handle } of messages) {
       if (kind !== "schedules") continue;
       if (await bq.unschedule(handle)) tracker.removed.add(kind, queue);
       tracker.report("the schedules");
     }
-    await this.#deleteRows(messages.filter(({ kind }) => kind === "outboxRows"));
+    await this.#deleteRows(messages.filter(({ traits }) => traits.kind === "outboxRows"));
     const changedIds = records ? await this.#eraseTrees(records, trees, messages) : new Set();
-    const droppable = messages.filter(({ kind, id }) =>
+    trees.length = 0;
+    const droppable = messages.filter(({ traits: { kind }, id }) =>
       kind !== "schedules" && kind !== "outboxRows" && !changedIds.has(id)
     );
-    const jobTimerIds = new Set(trees.flatMap(jobsOf).flatMap(({ timerId }) => timerId ?? []));
     const places = Map.groupBy(
       droppable,
-      ({ kind, isInBacklog, queue }) => `${kind} ${isInBacklog} ${queue}`,
+      ({ traits: { kind, isInBacklog, queue } }) => `${kind} ${isInBacklog} ${queue}`,
     );
-    for (const place of places.values()) await this.#drop(place, jobTimerIds);
+    for (const place of places.values()) await this.#drop(place);
     if (records) await this.#releaseOrphans(records, orphans);
   }
 
@@ -71,7 +72,7 @@ export class Removal {
 
   async #deleteRows(rows: readonly Sighting[]): Promise<void> {
     const { outbox, tracker } = this.#erasure;
-    for (const [queue, group] of Map.groupBy(rows, ({ queue }) => queue)) {
+    for (const [queue, group] of Map.groupBy(rows, ({ traits }) => traits.queue)) {
       const count = await outbox!.deleteUnclaimed!(group.map(({ handle }) => handle));
       tracker.removed.add("outboxRows", queue, count);
       tracker.report("the outbox");
@@ -110,9 +111,9 @@ export class Removal {
   }
 
   /** Drops messages of one kind from one place. */
-  async #drop(messages: readonly Sighting[], jobTimerIds: ReadonlySet<string>): Promise<void> {
+  async #drop(messages: readonly Sighting[]): Promise<void> {
     const { tracker } = this.#erasure;
-    const { kind, queue } = messages[0]!;
+    const { kind, queue } = messages[0]!.traits;
     const apply = await this.#planDrop(messages);
     let countedDone = 0;
     const count = ({ done }: { readonly done: number }): void => {
@@ -122,14 +123,15 @@ export class Removal {
     };
     const { done, error } = await apply({ signal: tracker.signal, onProgress: count });
     if (error !== undefined) throw error;
+    if (kind !== "timers") return count({ done });
     // Erasing a job has already removed its timer.
-    const jobTimers = messages.filter(({ timerId }) => timerId && jobTimerIds.has(timerId));
+    const jobTimers = messages.filter(({ id }) => this.#countedJobIds.has(id));
     count({ done: Math.min(messages.length, done + jobTimers.length) });
   }
 
   async #planDrop(messages: readonly Sighting[]): Promise<Plan["apply"]> {
     const { bq, tracker: { signal } } = this.#erasure;
-    const { kind, queue, isInBacklog } = messages[0]!;
+    const { kind, queue, isInBacklog } = messages[0]!.traits;
     const refs = messages.map(({ handle }) => handle);
     if (kind === "timers") return (await planDropTimers(bq, queue, { refs, signal })).apply;
     if (!isInBacklog) {

@@ -26,11 +26,12 @@ export function judgeTree({ top, neededBy }: Tree, messages: readonly Sighting[]
   // A part's id is never reused, so only the top can have messages of another job.
   const { own = [], rivals = [] } = Object.groupBy(
     messages.filter(({ id }) => id === top.id),
-    ({ owner }) => owner === "customer" ? "own" : "rivals",
+    ({ traits }) => traits.owner === "customer" ? "own" : "rivals",
   );
   const liveRival = rivals.find(isLive);
   if (liveRival !== undefined && own.some(isLive)) {
-    const text = `a message on '${liveRival.queue}' has the same id, and is not the customer's`;
+    const text =
+      `a message on '${liveRival.traits.queue}' has the same id, and is not the customer's`;
     return leave(text, "Erase again once that message has been handled.");
   }
   const hasLaterFailure = !own.some(isLive) && !top.isTagged &&
@@ -38,7 +39,10 @@ export function judgeTree({ top, neededBy }: Tree, messages: readonly Sighting[]
       own.every(({ failedAtMs }) => (rival.failedAtMs ?? 0) >= (failedAtMs ?? 0))
     );
   if (liveRival !== undefined || hasLaterFailure) {
-    return { erasesRecords: false, messages: messages.filter(({ owner }) => owner === "customer") };
+    return {
+      erasesRecords: false,
+      messages: messages.filter(({ traits }) => traits.owner === "customer"),
+    };
   }
   if (neededBy !== undefined) {
     const text = `it is a part of job '${neededBy}', which is not known to be the customer's`;
@@ -46,7 +50,8 @@ export function judgeTree({ top, neededBy }: Tree, messages: readonly Sighting[]
   }
   const { ownParts = [], foreignParts = [] } = Object.groupBy(
     messages.filter(({ id }) => id !== top.id),
-    ({ owner }) => owner === "customer" || owner === "unknown" ? "ownParts" : "foreignParts",
+    ({ traits: { owner } }) =>
+      owner === "customer" || owner === "unknown" ? "ownParts" : "foreignParts",
   );
   // Cancelling the top has cancelled its parts too, so none of them loses its run.
   if (foreignParts.length > 0 && top.state !== "cancelled") {
@@ -59,6 +64,6 @@ export function judgeTree({ top, neededBy }: Tree, messages: readonly Sighting[]
   return { erasesRecords: true, messages: [...own, ...ownParts] };
 }
 
-function isLive({ kind }: Sighting): boolean {
-  return kind !== "deadLetters";
+function isLive({ traits }: Sighting): boolean {
+  return traits.kind !== "deadLetters";
 }

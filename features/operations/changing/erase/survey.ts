@@ -13,7 +13,7 @@ import { Counts, type Erasure } from "./context.ts";
 import { jobGap, limitGaps, NO_COMPANION, UNSEARCHABLE_OUTBOX } from "./gaps.ts";
 import { type Job, JobTrees, type Tree } from "./job_trees.ts";
 import { leftMessageGaps } from "./left_messages.ts";
-import { groupSightings, MessageSearch, type Sighting } from "./message_search.ts";
+import { MessageSearch, type Sighting } from "./message_search.ts";
 import { type RecordScan, scanRecords } from "./record_scan.ts";
 import { judgeTree } from "./sharing.ts";
 
@@ -21,7 +21,7 @@ export interface Survey {
   /** The customer's messages that can be removed now. */
   readonly messages: readonly Sighting[];
   /** The jobs that are the customer's alone, including those that are already erased. */
-  readonly trees: readonly Tree[];
+  readonly trees: Tree[];
   /** Cancelled jobs that wait for the drop of a message which is nowhere to be seen. */
   readonly orphans: readonly Job[];
   /** True if a worker or a relay holds something that it should release soon. */
@@ -51,13 +51,14 @@ export async function survey(erasure: Erasure): Promise<Survey> {
   };
   const { removable = [], left = [] } = Object.groupBy(
     found.messages,
-    ({ status, owner }) => status === "removable" && owner !== "shared" ? "removable" : "left",
+    ({ traits: { status, owner } }) =>
+      status === "removable" && owner !== "shared" ? "removable" : "left",
   );
   return {
     ...found,
     messages: removable,
     isWaiting: found.orphans.length > 0 ||
-      left.some(({ status, owner }) => status === "held" && owner !== "shared"),
+      left.some(({ traits: { status, owner } }) => status === "held" && owner !== "shared"),
     gaps: [
       ...fieldChecks.gaps(),
       ...outbox && !outbox.allRows ? [UNSEARCHABLE_OUTBOX] : [],
@@ -70,7 +71,7 @@ export async function survey(erasure: Erasure): Promise<Survey> {
 /** Counts what the survey has found to remove. */
 export function countsOf({ messages, trees }: Survey): Counts {
   const counts = new Counts();
-  for (const { kind, queue } of messages) counts.add(kind, queue);
+  for (const { traits } of messages) counts.add(traits.kind, traits.queue);
   for (const { top, parts } of trees) {
     for (const job of [top, ...parts]) {
       if (job.needsErasing) counts.add(job === top ? "jobs" : "parts", job.queue);
@@ -86,13 +87,13 @@ async function surveyJobs(
   search: MessageSearch,
 ): Promise<JobFindings> {
   const jobs = new JobTrees(erasure, records);
-  await jobs.addJobsOf(search.sightings);
+  await jobs.addJobsOf(search.jobClues);
   const { taggedIds, lastToExpire } = await scanRecords(erasure, records, jobs);
   if (taggedIds.length > 0) erasure.fieldChecks.noteTag();
   await jobs.addTagged(taggedIds);
   const allTrees = jobs.list();
   const seenIds = new Set(
-    search.sightings.filter(({ kind }) => kind !== "outboxRows").map(({ id }) => id),
+    search.sightings.filter(({ traits }) => traits.kind !== "outboxRows").map(({ id }) => id),
   );
   const jobSearch = allTrees.length === 0 ? undefined : await new MessageSearch(
     erasure,
@@ -137,15 +138,24 @@ function sortOut(
   allTrees: readonly Tree[],
   sightings: readonly Sighting[],
 ): Pick<Survey, "trees" | "messages" | "gaps"> {
-  const messagesByTree = groupSightings(
-    sightings,
-    ({ kind, id }) => kind === "outboxRows" ? undefined : jobs.get(id),
-  );
-  const messages = messagesByTree.get(undefined) ?? [];
-  const trees: Tree[] = [];
+  const treeOf = ({ traits, id }: Sighting): Tree | undefined =>
+    traits.kind === "outboxRows" ? undefined : jobs.get(id);
+  // Only a tree in which someone else may have a stake needs a verdict, and a list of its messages.
+  const doubtfulTrees = new Map<Tree, Sighting[]>();
+  for (const tree of allTrees) if (tree.neededBy !== undefined) doubtfulTrees.set(tree, []);
+  for (const sighting of sightings) {
+    const tree = sighting.traits.owner === "customer" ? undefined : treeOf(sighting);
+    if (tree !== undefined) doubtfulTrees.set(tree, []);
+  }
+  const messages: Sighting[] = [];
+  for (const sighting of sightings) {
+    const tree = treeOf(sighting);
+    ((tree && doubtfulTrees.get(tree)) ?? messages).push(sighting);
+  }
+  const trees = allTrees.filter((tree) => !doubtfulTrees.has(tree));
   const gaps: ErasureGap[] = [];
-  for (const tree of allTrees) {
-    const verdict = judgeTree(tree, messagesByTree.get(tree) ?? []);
+  for (const [tree, treeMessages] of doubtfulTrees) {
+    const verdict = judgeTree(tree, treeMessages);
     for (const message of verdict.messages) messages.push(message);
     if (verdict.erasesRecords) trees.push(tree);
     if (verdict.gap) gaps.push(verdict.gap);

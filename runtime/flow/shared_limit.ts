@@ -7,6 +7,7 @@
  *
  * A handler starts shortly after its grant, so a few extra starts can fall into one period. With a
  * slow plugin, the excess can be as large as the number of messages that waited for that plugin.
+ * It also grows with the jitter of the store's answers, because only an unusual delay voids a grant.
  * The limit can also be exceeded once if Redis loses its key. A grant is never refunded, so
  * duplicates count against the limit, as do the first messages that turn out to be cancelled.
  *
@@ -38,8 +39,10 @@ const MAX_BACK_OFF_MS = 5_000;
  * messages start late, in another period. The fraction bounds how far that can exceed the limit.
  */
 const MAX_MERGED_FRACTION = 0.02;
-/** A grant is late if its call took longer than the one before by this, and by a quarter period. */
+/** A grant is late if its call took longer than usual by this, and by a quarter period. */
 const MIN_LATENESS_MS = 250;
+/** The number of recent calls that show how long a call usually takes. */
+const MAX_TIMED_CALLS = 16;
 /** Maximum number of names whose last answer is remembered. The oldest are forgotten. */
 const MAX_REMEMBERED_NAMES = 10_000;
 
@@ -87,6 +90,28 @@ export class LastAnswers {
   }
 }
 
+/** Learns how long a store's calls take, so that its ordinary jitter does not count as lateness. */
+class CallTimes {
+  /**
+   * The upper quartile of the recent durations, which a rare stall does not raise. It is at least
+   * the last duration, so a store that turns slow for good wastes only one round of grants.
+   */
+  usualMs: number | undefined;
+  readonly #durationsMs: number[] = [];
+  #lastSampleAtMs = -Infinity;
+
+  record(calledAtMs: number, nowMs: number): void {
+    // Calls that overlap count as one, because one stall holds them all up.
+    if (calledAtMs >= this.#lastSampleAtMs) {
+      this.#lastSampleAtMs = nowMs;
+      if (this.#durationsMs.push(nowMs - calledAtMs) > MAX_TIMED_CALLS) this.#durationsMs.shift();
+    }
+    const sortedMs = this.#durationsMs.toSorted((a, b) => a - b);
+    const upperQuartileMs = sortedMs[Math.floor((sortedMs.length - 1) * 0.75)]!;
+    this.usualMs = Math.max(upperQuartileMs, nowMs - calledAtMs);
+  }
+}
+
 /** One shared rate limit. At most one call of the store's `take` is in flight for each name. */
 export class SharedLimit {
   /** Set while the store fails: its latest error, and the time of the first. */
@@ -103,8 +128,8 @@ export class SharedLimit {
   /** True when the last failure was a write that a read-only server refused. */
   #wasReadOnly = false;
   #retryAtMs = -Infinity;
-  /** The duration of the last call that granted a start, or else of the first call. */
-  #lastCallMs: number | undefined;
+  /** Times the first call, and those that grant a start. */
+  readonly #callTimes: CallTimes = new CallTimes();
 
   constructor(limit: RateLimitOptions, store: RateLimitStore, env: SharedLimitEnvironment) {
     this.#limit = limit;
@@ -208,7 +233,7 @@ export class SharedLimit {
     if (noWorkersSignal.aborted) return 0;
     const calledAtMs = clock.elapsed();
     // Calls for other names may be held up with this one, and must not make it look punctual.
-    const usualMs = this.#lastCallMs;
+    const { usualMs } = this.#callTimes;
     try {
       const { taken, left, waitMs, unused }: PausedGrant = await withTimeout(
         STORE_TIMEOUT_MS,
@@ -228,7 +253,7 @@ export class SharedLimit {
       this.failure = undefined;
       const nowMs = clock.elapsed();
       const durationMs = nowMs - calledAtMs;
-      if (taken > 0 || usualMs === undefined) this.#lastCallMs = durationMs;
+      if (taken > 0 || usualMs === undefined) this.#callTimes.record(calledAtMs, nowMs);
       const isLate = this.#isLate(durationMs - (usualMs ?? durationMs));
       if (taken > 0 && isLate) return this.#takeFromStore(name, count);
       const pausedUntilMs = this.#lastAnswers.get(name)?.pausedUntilMs;

@@ -12,6 +12,7 @@ import { MemoryCompanionStore } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
 import { key, URN, withFleet } from "../../features/companion/fleet_fixture.ts";
 import { test } from "../../fixtures/harness.ts";
+import { Chance } from "../../simulation/chance.ts";
 
 const DOCUMENT = "urn:babel:docs:document";
 const QUOTA = { max: 3, perMs: 60_000, shared: true };
@@ -73,22 +74,44 @@ for (
     }));
 }
 
-test("a stall that delays the grants of several keys discards them all", () =>
+test("a store whose answers take 0 to 800 ms at random has over 90 % of its grants used", () =>
+  withFleet(async (fleet) => {
+    const windows = new MemoryCompanionStore().rateLimits(fleet.clock);
+    const chance = new Chance(1);
+    let grantCount = 0;
+    const store: typeof windows = {
+      async take(name, request) {
+        const grant = await windows.take(name, request);
+        await fleet.clock.sleep(Math.floor(chance.next() * 800));
+        grantCount += grant.taken;
+        return grant;
+      },
+    };
+    await fleet.publish(300, () => ({ ms: 0 }));
+    fleet.start({ concurrency: 10, rateLimit: { max: 2, perMs: 1_000, store } });
+    await fleet.clock.advance(120_000);
+
+    const startCount = fleet.runs.length;
+    assert.ok(startCount > 0.9 * grantCount, `${startCount} of ${grantCount} grants were used`);
+  }));
+
+test("each stall that delays the grants of several keys discards them all", () =>
   withFleet(async (fleet) => {
     const windows = new MemoryCompanionStore().rateLimits(fleet.clock);
     const store: typeof windows = {
       async take(name, request) {
         const grant = await windows.take(name, request);
-        const nowMs = fleet.clock.elapsed();
-        await fleet.clock.sleep(nowMs >= 2_900 && nowMs < 3_900 ? 3_900 - nowMs : 1);
+        // The store stalls from 2.9 s to 3.9 s, and again every four seconds.
+        const phaseMs = fleet.clock.elapsed() % 4_000;
+        await fleet.clock.sleep(phaseMs >= 2_900 && phaseMs < 3_900 ? 3_900 - phaseMs : 1);
         return grant;
       },
     };
-    await fleet.publish(30, (n) => ({ key: `shop-${n % 5}`, ms: 0 }));
+    await fleet.publish(50, (n) => ({ key: `shop-${n % 5}`, ms: 0 }));
     fleet.start({ concurrency: 10, rateLimit: { max: 1, perMs: 1_000, key, store } });
-    await fleet.clock.advance(10_000);
+    await fleet.clock.advance(20_000);
 
-    assert.equal(fleet.runs.length, 30);
+    assert.equal(fleet.runs.length, 50);
     for (const runs of Map.groupBy(fleet.runs, (run) => run.key).values()) {
       const gapsMs = runs.slice(1).map(({ fromMs }, n) => fromMs - runs[n]!.fromMs);
       assert.ok(Math.min(...gapsMs) >= 990, `the gaps were ${gapsMs}`);

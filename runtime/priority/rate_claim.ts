@@ -34,6 +34,7 @@ export class RateClaim {
   readonly #ownStarts: SlidingWindows = new SlidingWindows();
   /** The most messages that have run together in the current period, and in the one before. */
   #peaks = { period: -Infinity, current: 0, previous: 0 };
+  #lastStartAtMs = -Infinity;
   /** The end of the last pause that this queue has stored. */
   #pausedUntilMs = -Infinity;
 
@@ -48,16 +49,20 @@ export class RateClaim {
   started(count: number, busySlots: number): void {
     if (this.limit === undefined) return;
     this.#countOwnStarts(count);
+    this.#lastStartAtMs = this.#env.clock.elapsed();
     const peaks = this.#currentPeaks();
     peaks.current = Math.max(peaks.current, count * busySlots);
   }
 
   /** @param meanRunMs How long the queue's handlers usually take, if any has ended. */
-  keptStarts(meanRunMs: number | undefined): number {
+  keptStarts(meanRunMs: number | undefined, busySlots: number): number {
     if (this.limit === undefined || meanRunMs === undefined) return 0;
     const { max, perMs } = this.limit;
     const { current, previous } = this.#currentPeaks();
-    const usable = Math.round(Math.max(current, previous) * perMs / Math.max(meanRunMs, 1e-3));
+    // The mean knows only the runs that have ended, so it is lowest while long ones fill the slots.
+    const youngestRunMs = busySlots > 0 ? this.#env.clock.elapsed() - this.#lastStartAtMs : 0;
+    const runMs = Math.max(meanRunMs, youngestRunMs, 1e-3);
+    const usable = Math.round(Math.max(current, previous) * perMs / runMs);
     return Math.max(0, Math.min(usable, max) - this.#countOwnStarts(0));
   }
 

@@ -153,7 +153,8 @@ export class Seat {
     if (isThrottled || !(this.#mayHaveBacklog || this.#holdsMessages)) return 0;
     // A refused message makes way for its key's next, so their number overstates what can start.
     const isRefused = owner.backlog().limitWaits.size > this.#keyedLimitWaits;
-    return Math.max(Number(isRefused), this.#rateClaim.keptStarts(owner.prefetch().meanRunMs));
+    const keptStarts = this.#rateClaim.keptStarts(owner.prefetch().meanRunMs, owner.busySlots());
+    return Math.max(Number(isRefused), keptStarts);
   }
 
   get #holdsMessages(): boolean {

@@ -17,6 +17,7 @@ import {
   withFleet,
 } from "../../features/companion/fleet_fixture.ts";
 import { test } from "../../fixtures/harness.ts";
+import { Chance } from "../../simulation/chance.ts";
 
 const STRICT = ["paid", "free"];
 const ORDERS = { "a strict order": STRICT, weights: { paid: 4, free: 1 } };
@@ -66,6 +67,21 @@ for (const [order, priority] of Object.entries(ORDERS)) {
         assert.ok(paid >= 36 && paid + free >= 180, `${paid} paid and ${free} free starts`);
       }));
   }
+
+  test(`a capped queue with very mixed run times leaves under 10 % of a rate unused, with ${order}`, () =>
+    withFleet(async (fleet) => {
+      const chance = new Chance(7);
+      const paidRun = () => ({ key: "paying", ms: chance.next() < 0.8 ? 20 : 2_000 });
+      await fleet.publish(400, paidRun, "paid");
+      await fleet.publish(900, (n) => ({ key: `free-${n % 50}`, ms: 100 }), "free");
+      const rateLimit = { max: 20, perMs: 1_000, shared: true };
+      start(fleet, { priority, concurrency: { max: 20, perKey: 2, key }, rateLimit });
+      await fleet.clock.advance(41_990);
+
+      // In these 40 seconds the limit has 800 starts. A mean run of 416 ms lets the key use 192.
+      const [paid, free] = [startsOf(fleet, "paid", 1_990), startsOf(fleet, "free", 1_990)];
+      assert.ok(paid >= 0.8 * 192 && paid + free >= 720, `${paid} paid and ${free} free starts`);
+    }));
 }
 
 test("a key's paid messages pass its free backlog, and keep the key until they are done", () =>

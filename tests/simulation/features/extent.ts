@@ -18,6 +18,6 @@ export const isFleetFeature = ({ name, needs }: typeof FEATURES[number]): boolea
 export const isCapFeature = ({ needs }: typeof FEATURES[number]): boolean =>
   needs?.includes("shared cap") === true;
 export const isPriorityFeature = ({ name, needs }: typeof FEATURES[number]): boolean =>
-  name === "priority" || needs?.includes("priority") === true;
+  name === "priority" || name === "long backlogs" || needs?.includes("priority") === true;
 export const isFairFeature = ({ name, needs }: typeof FEATURES[number]): boolean =>
   name === "fair" || needs?.includes("fair") === true;

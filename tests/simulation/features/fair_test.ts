@@ -98,6 +98,10 @@ test("a message may wait in the line while its tenant keeps reaching its cap on 
   assert.ok(seen.has("line waits behind a busy key"), "the seed no longer produces this situation");
 });
 
+test("a wait behind a busy key is still excused at the moment of the message's release", async () => {
+  await expectGreen(2_500_487, "features");
+});
+
 test("a worker that stops while the line is full may requeue its buffer, although the broker counts that", async () => {
   const { seen } = await expectGreen(2_500_631, "features");
   assert.ok(seen.has("line full at a stop"), "the seed no longer produces this situation");

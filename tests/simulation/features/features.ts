@@ -20,7 +20,7 @@ import {
   addLineOutage,
 } from "./fair.ts";
 import { PartnerError } from "./handlers.ts";
-import { addPriority, addStarvation } from "./priority.ts";
+import { addLongBacklogs, addPriority, addStarvation } from "./priority.ts";
 import { STALL_AFTER_MS } from "./rules/signs_of_life.ts";
 import type { Outage, StoreName } from "./stores.ts";
 import { addFleet, addHangingTenants, addUnequalTenants, capTenants } from "./tenants.ts";
@@ -237,6 +237,7 @@ export const FEATURES: readonly Feature[] = [
   { name: "overruns", share: 0.5, needs: ["shared cap"], add: addOverruns },
   { name: "priority", share: 0, needs: ["several queues"], add: addPriority },
   { name: "starvation", share: 0.6, needs: ["priority"], add: addStarvation },
+  { name: "long backlogs", share: 0, needs: ["steady load"], add: addLongBacklogs },
 ];
 
 /**
@@ -282,9 +283,11 @@ export function drawFeatures(world: World): void {
     ...drawRequiredFeatures(world),
     ...(world.has("several queues") ? ["priority"] : []),
     ...(world.has("all limits") ? ["rate limit", "shared limit"] : []),
+    ...(world.has("steady load") ? ["long backlogs"] : []),
   ];
   // Some histories get fewer features. Fewer waits then have an excuse, so the checks are stricter.
-  const shareFactor = chance.pick([0.3, 1]);
+  // Long backlogs need stretches without faults, so they get fewer still.
+  const shareFactor = chance.pick(world.has("steady load") ? [0.1, 0.3] : [0.3, 1]);
   for (const { name, share, needs, add } of FEATURES) {
     if (needs?.some((needed) => world.has(needed)) === false) continue;
     if (!required.includes(name) && !chance.hits(share * shareFactor)) continue;

@@ -163,7 +163,7 @@ class UserCode {
       await client.clock.sleep(overrunMs);
       client.busy--;
     }
-    client.calls.delete(call);
+    if (client.calls.delete(call)) world.notifyRules((rule) => rule.callEnds?.(call));
     signal.throwIfAborted();
     for (const { taken, fail } of heldItems) {
       const error = this.#takeNextError(taken.work);

@@ -37,6 +37,7 @@ import { SignsOfLife } from "./rules/signs_of_life.ts";
 import { Slots } from "./rules/slots.ts";
 import { Starts } from "./rules/starts.ts";
 import { Turns } from "./rules/turns.ts";
+import { Usage } from "./rules/usage.ts";
 import type { Work } from "./work.ts";
 import { World } from "./world.ts";
 
@@ -73,6 +74,7 @@ async function play(world: World): Promise<void> {
   const { chance, time, log, works, workers, broker } = world;
   drawFeatures(world);
   world.rules.push(...(world.isFair ? FAIR_RULES : RULES).map((RuleClass) => new RuleClass(world)));
+  if (world.has("all limits")) world.rules.push(new Usage(world));
   log.seen.add(`broker ${world.brokerKind.name}`);
   log.step(
     "plan",

@@ -2,7 +2,7 @@
  * Tests the option `priority` (`runtime/priority/`) by running the feature simulation on fixed seeds.
  * `rules/slots.ts` checks that the queues keep to their shared slots, `rules/starts.ts` and
  * `rules/caps.ts` that they keep to their limits, and `rules/progress.ts` that free slots are used.
- * A history ends only when every message has.
+ * `rules/usage.ts` checks that a backlog fills its cap or quota. A history ends only when every message has.
  *
  * If a seed breaks a rule, `expectGreen` throws an error with the trace and the command that
  * replays it.
@@ -56,7 +56,12 @@ const COMBINED_SEEDS = Math.ceil(PRIORITY_SEEDS / 4);
 test(
   `every rule holds in ${COMBINED_SEEDS} histories with an order, a cap and a shared rate`,
   async () => {
-    const unseenLabels = new Set(["feature fair", "feature key cap", "feature total cap"]);
+    const unseenLabels = new Set([
+      "feature fair",
+      "feature key cap",
+      "feature total cap",
+      ...["total cap", "quota"].map((limit) => `stretch at the ${limit}`),
+    ]);
     for (let seed = FIRST_COMBINED_SEED; seed < FIRST_COMBINED_SEED + COMBINED_SEEDS; seed++) {
       for (const label of (await expectGreen(seed, "features")).seen) unseenLabels.delete(label);
     }
@@ -64,3 +69,15 @@ test(
   },
   { timeoutMs: 900_000 },
 );
+
+test("a small tenant's turn is not due while a deploy leaves no worker", async () => {
+  await expectGreen(5_000_121, "features");
+});
+
+test("a key uses its cap although another key's backlog is ahead of it in a fair queue", async () => {
+  const { seen } = await expectGreen(5_000_460, "features");
+  assert.ok(
+    seen.has("stretch at the key cap, behind another key's backlog"),
+    "the seed no longer produces this situation",
+  );
+});

@@ -32,13 +32,17 @@ export const FIRST_PRIORITY_SEED = 4_000_001;
 
 /**
  * From this seed on, every history has `priority`, a shared cap and a shared rate limit together.
- * Every third also has fair queues.
+ * Every third also has fair queues, and every fourth has long backlogs.
  */
 export const FIRST_COMBINED_SEED = 5_000_001;
 
 export function hasSharedCap(seed: number): boolean {
   if (seed >= FIRST_COMBINED_SEED) return true;
   return seed >= FIRST_PRIORITY_SEED ? seed % 3 === 0 : seed >= FIRST_CAPPED_SEED;
+}
+
+export function hasLongBacklogs(seed: number): boolean {
+  return seed >= FIRST_COMBINED_SEED && seed % 4 === 0;
 }
 
 export function hasFairQueue(seed: number): boolean {

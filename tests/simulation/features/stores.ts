@@ -194,6 +194,10 @@ export class Stores {
     if (notifiesRules) {
       world.notifyRules((rule) => rule.companionCallApplied?.(client, method, args, answer));
     }
+    if (method === "take" && !isYieldLimit(args[0] as string)) {
+      const { taken } = answer as RateLimitGrant;
+      world.notifyRules((rule) => rule.grantAnswered?.(taken, 2 * oneWayMs));
+    }
     if (oneWayMs > 0) await client.clock.sleep(oneWayMs);
     if (how === "isUncertain" && isWrite) {
       log.step(client.name, `gets no answer from the store: ${store}.${method}`);
@@ -250,6 +254,11 @@ function stripPadding(timer: StoredTimer): StoredTimer {
   return { ...timer, data: withoutPadding(timer.data) };
 }
 
+/** Returns true for a limit that only carries the pauses of `priority`. */
+function isYieldLimit(name: string): boolean {
+  return name.includes(">");
+}
+
 /** An exact sliding-window store. Like the built-in stores, it reports `unused` during a pause. */
 class SharedLimits implements RateLimitStore {
   readonly #world: World;
@@ -272,8 +281,7 @@ class SharedLimits implements RateLimitStore {
     this.#grantTimesMs.set(name, grants);
     grants.push(...Array<number>(taken).fill(nowMs));
     if (taken > 0) log.step("limits", `grant ${taken} of ${name}`);
-    // A name with `>` is a yield limit, which only carries the pauses of `priority`.
-    if (!name.includes(">")) this.#world.notifyRules((rule) => rule.granted?.(taken));
+    if (!isYieldLimit(name)) this.#world.notifyRules((rule) => rule.granted?.(taken));
     const left = max - grants.length;
     return Promise.resolve({ taken, left, waitMs: left > 0 ? 0 : grants[0]! + perMs - nowMs });
   }

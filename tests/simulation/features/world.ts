@@ -22,6 +22,7 @@ import {
   FIRST_FLEET_SEED,
   FIRST_PRIORITY_SEED,
   hasFairQueue,
+  hasLongBacklogs,
   hasSharedCap,
   usesDefaults,
 } from "./seeds.ts";
@@ -87,6 +88,8 @@ export interface Rule {
   handlerBegins?(taken: DeliveryRecord): void;
   /** A call of a handler, for one message or a batch, has been added to `client.calls`. */
   callBegins?(client: Client, call: HandlerCall): void;
+  /** That call has returned. It is not reported if the worker has exited. */
+  callEnds?(call: HandlerCall): void;
   /** A running job reports new progress. */
   progressed?(taken: DeliveryRecord): void;
   handlerReturned?(taken: DeliveryRecord): void;
@@ -108,6 +111,8 @@ export interface Rule {
   ): void;
   /** The store of a shared rate limit has granted `count` starts. */
   granted?(count: number): void;
+  /** The answer with such a grant is on its way. The whole call takes `roundTripMs`. */
+  grantAnswered?(count: number, roundTripMs: number): void;
   /** A periodic check, called twice per virtual second. */
   checkPeriodically?(): void;
   /** A final check, called once the queue has drained and the workers have stopped. */
@@ -164,6 +169,7 @@ export class World {
     if (hasSharedCap(seed)) this.features.add("shared cap");
     if (seed >= FIRST_PRIORITY_SEED) this.features.add("several queues");
     if (seed >= FIRST_COMBINED_SEED) this.features.add("all limits");
+    if (hasLongBacklogs(seed)) this.features.add("steady load");
     this.usesDefaults = usesDefaults(seed);
     const brokers = this.usesDefaults ? [...BROKERS, ...TIERLESS_BROKERS] : BROKERS;
     this.brokerKind = chance.pick(this.isFair ? FAIR_BROKERS : brokers);

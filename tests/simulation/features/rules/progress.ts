@@ -32,7 +32,7 @@ const LIMIT_SLACK_MS = 2_000;
 /** How often a worker without the option `fair` checks for a line. */
 const PLAIN_LINE_POLL_MS = 60_000;
 /** The look-ahead of a worker with a keyed rate limit. */
-const KEYED_LIMIT_LOOK_AHEAD = 100;
+export const KEYED_LIMIT_LOOK_AHEAD = 100;
 
 /** Periodically checks whether anything excuses each message's wait, and times unexcused waits. */
 export class Progress implements Rule {

@@ -13,6 +13,8 @@ import type { Limit, Rule, World } from "../world.ts";
 
 /** A start follows its grant by at most this many one-way trips to a healthy store. */
 const MAX_TRIPS_AFTER_GRANT = 12;
+/** A grant whose call took no longer than this is never late. */
+const MIN_LATENESS_MS = 250;
 
 /**
  * A _start_ is the moment when the user's code begins: the middleware if there is one, or else the
@@ -33,6 +35,8 @@ export class Starts implements Rule {
   /** How many messages a fair queue deferred while a slow store may have been granting a start. */
   #deferredWhileSlow = 0;
   #grantCount = 0;
+  /** The grants that a worker may discard, because their answer may count as late. */
+  #lateGrants = 0;
   #handlerRuns = 0;
   /** Each pause may keep a worker from using the grants that it was waiting for. */
   #pauseCount = 0;
@@ -87,6 +91,10 @@ export class Starts implements Rule {
     this.#grantCount += count;
   }
 
+  grantAnswered(count: number, roundTripMs: number): void {
+    if (roundTripMs > MIN_LATENESS_MS) this.#lateGrants += count;
+  }
+
   delivered(taken: DeliveryRecord): void {
     this.#deliveries.push(taken);
   }
@@ -108,13 +116,9 @@ export class Starts implements Rule {
     const wastefulDeliveries =
       this.#deliveries.filter(({ work }) => work.mayBeSkipped || hasOutage).length;
     // A worker may waste a round of grants at a pause, at exit, and before it sees a cancellation.
-    // It also discards the grants that come late when the store has just become slow.
-    const slowdownCount =
-      stores.outages.filter(({ store, how }) => store === "limits" && how === "slow").length;
-    const wastedRounds = this.#pauseCount +
-      workers.length * ((this.#world.has("cancel") ? 2 : 1) + slowdownCount);
+    const wastedRounds = this.#pauseCount + workers.length * (this.#world.has("cancel") ? 2 : 1);
     const maxUnusedGrants = wastefulDeliveries + this.#refusedAtHandler + this.#deferredWhileSlow +
-      wastedRounds * concurrency * batchSize;
+      this.#lateGrants + wastedRounds * concurrency * batchSize;
     const unusedGrants = this.#grantCount - this.#handlerRuns;
     if (unusedGrants <= maxUnusedGrants) return;
     this.#world.reportViolation(

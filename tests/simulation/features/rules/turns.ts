@@ -127,8 +127,9 @@ export class Turns implements Rule {
     ) {
       return false;
     }
-    return workers.every((worker) =>
-      !worker.isAlive || (worker.isFair && worker.isWorking && !worker.isPaused)
-    );
+    // Between the workers of a deploy, there may be none to sweep the backlog.
+    const living = workers.filter(({ isAlive }) => isAlive);
+    return living.length > 0 &&
+      living.every(({ isFair, isWorking, isPaused }) => isFair && isWorking && !isPaused);
   }
 }

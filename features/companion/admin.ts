@@ -326,7 +326,7 @@ class Admin implements CompanionAdmin {
       if (queuesWithWorker.includes(fullName)) continue;
       const line = new Line(this.#link, queue);
       do {
-        const entries = await line.claim(MAX_BATCH_SIZE);
+        const entries = await line.claim(MAX_BATCH_SIZE, true);
         await line.convertToTimers(entries);
         line.totals.released(entries);
       } while (line.hasWaiting && !stop.aborted && clock.elapsed() < untilMs);

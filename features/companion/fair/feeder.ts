@@ -5,7 +5,7 @@
  * 1. `Picker` claims entries at the head of the line, and decides which of them may run now.
  * 2. Those are published to the broker, and then removed from the line.
  * 3. Entries that are unreadable or unconfirmed become ordinary delayed messages, for `Releaser`.
- * 4. The remaining entries go back into the line.
+ * 4. The remaining entries go back into the line, or on their keys' shelves (see `shelves.ts`).
  *
  * The feeder releases a little _ahead_ of the worker, so that handlers do not wait for a release.
  * It backs off after a failure, at an empty line, and while claims meet _full_ keys and no other
@@ -53,6 +53,9 @@ const MIN_AHEAD_MS = 50;
  */
 const MIN_AHEAD_MESSAGES = 4;
 
+/** The shortest wait for released messages under `shared.perKey`. */
+const MIN_SHARED_CAP_PATIENCE_MS = 25;
+
 /** A wait before the next claim. */
 interface Backoff {
   readonly cause: "none" | "emptyLine" | "failure" | "fullKeys";
@@ -92,7 +95,7 @@ export class Feeder {
     this.#line = line;
     this.#demand = demand;
     this.#worker = worker;
-    this.#picker = new Picker({ line, demand, worker });
+    this.#picker = new Picker({ line, demand, worker }, parts.host.clock);
     this.#onReleaseFinished = onReleaseFinished;
     this.upkeep = new Upkeep(parts, line);
   }
@@ -112,7 +115,11 @@ export class Feeder {
 
   /** How long receives may get nothing before the released messages count as taken by others. */
   get patienceMs(): number {
-    return this.#heedsRivals ? this.#rivals.patienceMs(this.#meanReleaseMs) : MAX_PATIENCE_MS;
+    if (this.#heedsRivals) return this.#rivals.patienceMs(this.#meanReleaseMs);
+    if (!this.#line.hasWaiting || !this.#worker.options.flow.shared?.perKey) return MAX_PATIENCE_MS;
+    // Other workers often get what this one has released, and its permits are idle while it waits.
+    const patienceMs = Math.max(MIN_SHARED_CAP_PATIENCE_MS, 4 * this.#meanReleaseMs);
+    return Math.min(MAX_PATIENCE_MS, patienceMs);
   }
 
   /** Messages of full and slow keys go back into the line, which would look like rivals too. */
@@ -222,7 +229,7 @@ export class Feeder {
     const publishUntilMs = host.clock.elapsed() + LEASE_MS - REMOVAL_RESERVE_MS;
     const picked = await this.#picker.claim(max);
     if (picked === undefined) return this.#setBackoff("emptyLine", EMPTY_LINE_BACKOFF_MS);
-    const { toRelease, skipped, spare, kept, unreadable, isFutile } = picked;
+    const { toRelease, skipped, spare, placed, unreadable, isFutile } = picked;
     if (isFutile) this.#backOffForFullKeys();
     else this.#setBackoff("none", 0);
     const messages = toRelease.map(({ message }) => message);
@@ -246,8 +253,7 @@ export class Feeder {
       unblockHandlers();
     });
     await line.convertToTimers([...unsent, ...unreadable]);
-    await line.putBackUnreleased(spare, skipped);
-    await line.putBackInFront(kept);
+    await line.putBackUnreleased(spare, skipped, placed);
   }
 
   #rememberReleased(messages: readonly Timer["message"][]): void {

@@ -518,6 +518,7 @@ export class Intake {
         key: keyResult?.key,
         hasHadTurn: isDue,
         goesToFront: isDue || this.#feeder.takeIfReturning(keyResult?.key, delivery.body),
+        isCapped: this.#demand.hasCap,
         isMovable,
         sinceMs,
         isLost: false,

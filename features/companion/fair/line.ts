@@ -6,8 +6,9 @@
  * An entry is stored as a timer (a delayed message) under a separate queue name. The store sorts
  * timers by `dueAtMs`, so the line uses that field for the entry's position:
  *
- * - Below `CLAIMED_OFFSET`, it is a _round_. Each message of a key gets the next round (see `Rounds`), so
+ * - Below `FIRST_SHELF`, it is a _round_. Each message of a key gets the next round (see `Rounds`), so
  *   reading the store in order yields the keys round-robin. The lowest round is the _head_.
+ * - From there on, it is the _shelf_ of a key that was at its cap (see `shelves.ts`).
  * - Above `CLAIMED_OFFSET`, a worker has claimed the entry. The worker then removes the entry or puts it
  *   back. If the worker dies, `recover` puts the entry back after its lease has expired.
  *
@@ -24,10 +25,11 @@ import { isUncertain, type StoreCalls } from "../store/store_calls.ts";
 import { copyOfDelivery } from "../timers/timer.ts";
 import type { TimerWriter } from "../timers/timer_writer.ts";
 import { Rounds } from "./rounds.ts";
+import { FIRST_SHELF, orderedIdOf } from "./shelf_format.ts";
 import { MAX_LINE_BYTES, MAX_LINE_MESSAGES, Totals } from "./totals.ts";
 
 /**
- * Every round is below this number. A claimed entry's `dueAtMs` is this number plus the expiry of
+ * Every round and shelf is below this number. A claimed entry's `dueAtMs` is this number plus the expiry of
  * its lease, in Unix milliseconds.
  */
 export const CLAIMED_OFFSET = 1e13;
@@ -54,9 +56,14 @@ export interface IncomingMessage {
   readonly key: string | undefined;
   /** True if the message has already waited in the line. */
   readonly goesToFront: boolean;
+  /** True if the key has a cap, so that the entry may have to keep its order on a shelf. */
+  readonly isCapped?: boolean;
   /** Set by `add` if another timer has this message's id, so that the next `add` uses a new id. */
   isIdTaken?: true;
 }
+
+/** An entry, and the round or shelf that it goes to. */
+export type Placement = readonly [entry: StoredTimer, dueAtMs: number];
 
 /** The result of {@linkcode Line.add}. */
 export interface AddResult {
@@ -77,6 +84,8 @@ export class Line {
   isActive = false;
   /** True while the line may have unclaimed entries. */
   hasWaiting = false;
+  /** True if the line was last seen with entries on shelves, but none in its rounds. */
+  hasOnlyShelved = false;
   /** True if the line was last seen with only claimed entries, and a lease had expired. */
   hasExpiredClaim = false;
   readonly #parts: LineParts;
@@ -91,6 +100,11 @@ export class Line {
     this.queue = queue;
     this.name = parts.names.lineOf(queue);
     this.totals = new Totals(parts.calls, parts.host.clock, this.name);
+  }
+
+  /** True while the rounds may have entries for a claim. */
+  get hasRounds(): boolean {
+    return this.hasWaiting && !this.hasOnlyShelved;
   }
 
   /** Refreshes the head and the size. If the line is full, warns once and returns false. */
@@ -126,7 +140,8 @@ export class Line {
     this.hasWaiting = lowestDueAt !== undefined && lowestDueAt < CLAIMED_OFFSET;
     const expiredUpTo = CLAIMED_OFFSET + this.#parts.host.clock.now();
     this.hasExpiredClaim = !this.hasWaiting && (lowestDueAt ?? Infinity) <= expiredUpTo;
-    this.rounds.observe(this.hasWaiting ? lowestDueAt : undefined, this.isActive);
+    this.hasOnlyShelved = this.hasWaiting && lowestDueAt! >= FIRST_SHELF;
+    this.rounds.observe(this.hasRounds ? lowestDueAt : undefined, this.isActive);
     this.#hasWarnedFull &&= this.isActive;
   }
 
@@ -134,30 +149,35 @@ export class Line {
   async add(messages: readonly IncomingMessage[]): Promise<AddResult> {
     const cancelableIds = new Set<string>();
     const entries = messages.map((message) => this.#createEntry(message, cancelableIds));
-    // `swap` returns a flag per entry, and `put` returns undefined because it stores all entries.
-    // After an error the array stays empty, so that `finally` undoes every round assigned above.
-    let written: readonly boolean[] | void = [];
+    let isStored: readonly boolean[];
     try {
-      written = await this.#parts.calls.call<readonly boolean[] | void>(
-        "add to a fair queue",
-        (store, signal) =>
-          cancelableIds.size === 0
-            ? store.put(entries, signal)
-            : store.swap(entries.map((entry) => ({ expected: null, timers: [entry] })), signal),
-      );
+      isStored = await this.#write(entries, cancelableIds.size > 0);
     } catch (error) {
+      for (const message of messages) this.#giveBackRound(message);
       if (isUncertain(asError(error))) return { entries, isUncertain: true };
       throw error;
-    } finally {
-      for (const [index, { key, goesToFront }] of messages.entries()) {
-        if (written && !written[index] && !goesToFront) this.rounds.undo(key);
-      }
     }
-    for (const [index, message] of messages.entries()) {
-      if (written && !written[index]) message.isIdTaken = true;
+    for (const message of messages.filter((_, index) => !isStored[index])) {
+      this.#giveBackRound(message);
+      message.isIdTaken = true;
     }
-    const stored = entries.map((entry, index) => !written || written[index] ? entry : undefined);
+    const stored = entries.map((entry, index) => isStored[index] ? entry : undefined);
     return { entries: stored, isUncertain: false };
+  }
+
+  /** Returns for each entry whether it was stored. A cancelable message's id may be taken. */
+  #write(entries: readonly StoredTimer[], hasCancelable: boolean): Promise<readonly boolean[]> {
+    return this.#parts.calls.call("add to a fair queue", async (store, signal) => {
+      if (hasCancelable) {
+        return await store.swap(entries.map((one) => ({ expected: null, timers: [one] })), signal);
+      }
+      await store.put(entries, signal);
+      return entries.map(() => true);
+    });
+  }
+
+  #giveBackRound({ key, goesToFront }: IncomingMessage): void {
+    if (!goesToFront) this.rounds.undo(key);
   }
 
   /**
@@ -197,15 +217,15 @@ export class Line {
     }
   }
 
-  /** Claims up to `max` entries from the head of the line. */
-  async claim(max: number): Promise<readonly StoredTimer[]> {
+  /** Claims up to `max` entries from the head of the line, and from the shelves only on request. */
+  async claim(max: number, withShelves: boolean = false): Promise<readonly StoredTimer[]> {
     const { calls, host } = this.#parts;
     // Retry the pending removals first, so that this claim cannot return those entries.
     await this.remove([]);
     const untilMs = CLAIMED_OFFSET + Math.floor(host.clock.now()) + LEASE_MS;
     const claim = {
       queues: [this.name],
-      nowMs: CLAIMED_OFFSET - 1,
+      nowMs: (withShelves ? CLAIMED_OFFSET : FIRST_SHELF) - 1,
       untilMs,
       max,
       maxBytes: MAX_BATCH_BYTES,
@@ -248,12 +268,17 @@ export class Line {
     for (const entry of entries) this.#parts.releaser.withdraw(entry);
   }
 
-  /** Puts back the rest of a claim. `spare` entries keep their turns, and `skipped` ones do not. */
+  /**
+   * Puts back the rest of a claim. `spare` entries keep their turns, `skipped` ones do not, and
+   * `placed` ones go to the given rounds or shelves.
+   */
   putBackUnreleased(
     spare: readonly { readonly entry: StoredTimer }[],
     skipped: readonly { readonly entry: StoredTimer; readonly key: string | undefined }[],
+    placed: readonly Placement[],
   ): Promise<void> {
     return this.putBack([
+      ...placed,
       ...spare.map(({ entry }) => [entry, this.rounds.head] as const),
       // The line is ordered in rounds, in which each key has a turn. A skipped entry goes after its
       // key's last entry. That leaves no gap, so the round at the head still contains every key.
@@ -261,33 +286,24 @@ export class Line {
     ]);
   }
 
-  /** Puts claimed entries back before all others, one of each key in a round, in their order. */
-  putBackInFront(
-    kept: readonly { readonly entry: StoredTimer; readonly key: string | undefined }[],
-  ): Promise<void> {
-    const byKey = Map.groupBy(kept, ({ key }) => key);
-    const { head } = this.rounds;
-    this.rounds.rewind(new Map([...byKey].map(([key, { length }]) => [key, length])));
-    return this.putBack(
-      [...byKey.values()].flatMap((group) =>
-        group.map(({ entry }, index) => [entry, head - group.length + index] as const)
-      ),
-    );
-  }
-
-  /** Returns up to `max` unclaimed entries, from the head of the line or after an entry. */
-  async listWaiting(max: number, after: StoredTimer | undefined): Promise<StoredTimer[]> {
-    const range = { max, maxBytes: MAX_BATCH_BYTES, ...(after && { after }) };
+  /** Reads the first entries of the shelf `from` and of the shelves after it. */
+  async listShelved(
+    from: number,
+    size: { readonly max: number; readonly maxBytes: number },
+  ): Promise<StoredTimer[]> {
+    const range = { ...size, after: { dueAtMs: from, id: "" } };
     const entries = await this.#parts.calls.call(
       "read a fair queue",
       (store, signal) => store.list(this.name, range, signal),
     );
-    return entries.filter(({ dueAtMs }) => dueAtMs < CLAIMED_OFFSET);
+    const shelved = entries.filter(({ dueAtMs }) => dueAtMs < CLAIMED_OFFSET);
+    if (from === FIRST_SHELF && shelved.length === 0) this.hasOnlyShelved = false;
+    return shelved;
   }
 
-  /** Puts claimed entries back into the line, each in the given round. */
+  /** Moves claimed or shelved entries, each to the given round or shelf. */
   async putBack(
-    placements: readonly (readonly [entry: StoredTimer, round: number])[],
+    placements: readonly Placement[],
     withNewVersion: boolean = false,
   ): Promise<void> {
     if (placements.length === 0) return;
@@ -348,7 +364,7 @@ export class Line {
    * `due_at` in the entry's data is the time of the move.
    */
   #createEntry(
-    { delivery, key, goesToFront, isIdTaken }: IncomingMessage,
+    { delivery, key, goesToFront, isCapped, isIdTaken }: IncomingMessage,
     keptIds: Set<string>,
   ): StoredTimer {
     const { host: { clock, transport }, names, writer } = this.#parts;
@@ -359,9 +375,12 @@ export class Line {
     const keepsId = timer.id !== timer.version && !isIdTaken && !keptIds.has(timer.id) &&
       names.servedBy(this.queue).length === 1;
     if (keepsId) keptIds.add(timer.id);
+    const place = { nowMs: clock.now(), hasWaited: goesToFront, uniqueId: timer.version };
+    const version = isCapped && !keepsId ? orderedIdOf(delivery.body, place) : timer.version;
     return {
       ...timer,
-      id: keepsId ? timer.id : timer.version,
+      id: keepsId ? timer.id : version,
+      version,
       queue: this.name,
       dueAtMs: goesToFront ? this.rounds.head - 1 : this.rounds.reserveRound(key),
     };

@@ -2,7 +2,8 @@
  * Reads a fair queue's _line_ (its backlog in the companion's store) for operator tools. The
  * entries are stored as timers, but tools show them as ready messages.
  *
- * An entry's `dueAtMs` is not a time but its _round_, its rank in the round-robin order of keys.
+ * An entry's `dueAtMs` is not a time but its _round_, its rank in the round-robin order of keys,
+ * or its key's _shelf_.
  * While a worker has claimed the entry, it is `CLAIMED_OFFSET` plus the time at which the lease expires.
  *
  * @module
@@ -17,6 +18,7 @@ import type { StoredTimer } from "../store/store.ts";
 import { decodeTimer } from "../timers/timer.ts";
 import { PAGE_BYTES, type TimerSource } from "../timers/waiting_timers.ts";
 import { CLAIMED_OFFSET, MAX_BATCH_SIZE } from "./line.ts";
+import { FIRST_SHELF } from "./shelf_format.ts";
 
 /** A message that waits in a line. */
 export interface Entry {
@@ -55,14 +57,14 @@ export async function* linePages(
     ? []
     : CURSOR_PATTERN.exec(cursor) ?? refuseOption("after", cursor, "the cursor of a message");
   let after = round === undefined ? undefined : { dueAtMs: Number(round), id };
-  const versions = new Set<string>();
+  const ids = new Set<string>();
   // SQLite answers synchronously, so a long read would block signals and timeouts.
   const eventLoop = new EventLoopYield(clock);
   try {
-    for (let hasMore = true; hasMore && versions.size < max;) {
+    for (let hasMore = true; hasMore && ids.size < max;) {
       await eventLoop.ifOverdue();
       const range = {
-        max: Math.min(max - versions.size, MAX_BATCH_SIZE),
+        max: Math.min(max - ids.size, MAX_BATCH_SIZE),
         maxBytes: PAGE_BYTES,
         after,
       };
@@ -74,8 +76,8 @@ export async function* linePages(
       hasMore = page.length === range.max || bytes >= PAGE_BYTES;
       after = page.at(-1);
       // A claim moves an entry to the end of the line, where this scan would meet it again. The
-      // filter adds each version to the set, and keeps the entry only if the set has grown.
-      const newRecords = page.filter(({ version }) => versions.size < versions.add(version).size);
+      // filter adds each id to the set, and keeps the entry only if the set has grown.
+      const newRecords = page.filter(({ id }) => ids.size < ids.add(id).size);
       if (newRecords.length > 0) yield newRecords.map((record) => toEntry(record, clock.now()));
     }
   } finally {
@@ -83,13 +85,19 @@ export async function* linePages(
   }
 }
 
-/** Returns the first few entries of a line, as a sample in which to find the oldest message. */
+/** Returns the first few entries of the rounds and the shelves, as a sample of the oldest. */
 export async function readFirstEntries(
   source: TimerSource,
   queue: string,
 ): Promise<readonly Entry[]> {
-  for await (const page of linePages(source, queue, { max: AGE_SAMPLE_SIZE })) return page;
-  return [];
+  const readSample = async (after?: string): Promise<readonly Entry[]> => {
+    for await (const page of linePages(source, queue, { max: AGE_SAMPLE_SIZE, after })) return page;
+    return [];
+  };
+  const first = await readSample();
+  const mayHideShelves = first.length === AGE_SAMPLE_SIZE &&
+    first.at(-1)!.record.dueAtMs < FIRST_SHELF;
+  return mayHideShelves ? [...first, ...await readSample(`line:${FIRST_SHELF}:`)] : first;
 }
 
 /** Returns how long the oldest of the first few entries has waited, or 0 for an empty line. */

@@ -10,17 +10,21 @@
  * @module
  */
 
+import type { Clock } from "../../../core/clock.ts";
 import { orUndefined } from "../../../core/thrown.ts";
 import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
 import { NO_HEADERS } from "../../../transports/kit/rules.ts";
 import type { StoredTimer } from "../store/store.ts";
 import { decodeTimer, type Timer } from "../timers/timer.ts";
 import type { Demand } from "./demand.ts";
-import { KeptEntries, SMALL_CLAIM_SIZE } from "./kept_entries.ts";
 import type { KeyRoom } from "./key_room.ts";
-import { type Line, MAX_BATCH_SIZE } from "./line.ts";
+import { type Line, MAX_BATCH_SIZE, type Placement } from "./line.ts";
 import { Returns } from "./returns.ts";
+import { Shelves } from "./shelves.ts";
 import { type Key, Turns } from "./turns.ts";
+
+/** A claim of this size is cheap and may find new keys, so caps never shrink a claim below it. */
+const SMALL_CLAIM_SIZE = 20;
 
 /** After a costly claim, the next waits up to this fraction of the quickest key's mean run. */
 const GAP_FRACTION = 1 / 20;
@@ -32,22 +36,16 @@ interface ClaimedEntry {
   readonly key: Key;
 }
 
-/** An entry of the line, and the number of entries up to it. */
-interface SearchPosition {
-  readonly after: StoredTimer;
-  readonly depth: number;
-}
-
 /** The entries of one claim, grouped by what the feeder should do with them. */
 export interface Picked {
   /** Entries to release now. */
   readonly toRelease: ClaimedEntry[];
-  /** Entries whose key is full, or is slow and has its share of the slots. */
+  /** Entries whose key may not run now, and that go behind its backlog. */
   readonly skipped: ClaimedEntry[];
+  /** Entries of capped keys, each with its shelf or its round. */
+  readonly placed: Placement[];
   /** Entries claimed to allow for skips that did not happen. They keep their turns. */
   readonly spare: ClaimedEntry[];
-  /** Entries that go back to the front of the line, in order. See `kept_entries.ts`. */
-  readonly kept: ClaimedEntry[];
   readonly unreadable: StoredTimer[];
   /** True if the claim met a full key, found no new key, and no recent key was running low. */
   readonly isFutile: boolean;
@@ -57,16 +55,10 @@ export interface Picked {
 export class Picker {
   readonly turns: Turns = new Turns();
   readonly returns: Returns = new Returns();
+  readonly #shelves: Shelves;
   readonly #line: Line;
   readonly #demand: Demand;
   readonly #worker: CompanionWorker;
-  readonly #kept: KeptEntries = new KeptEntries();
-  /** Where the search for hidden keys continues. */
-  #search: SearchPosition | undefined;
-  /** True if the last claim did not reach a key that runs low, as when others have kept entries. */
-  #hasMissedKey = false;
-  /** The keys of the last claim. */
-  #claimedKeys: ReadonlySet<Key> = new Set();
   /** The key of each released message that may still be on its way to the worker, oldest first. */
   readonly #inTransitKeys: Key[] = [];
   /** The keys that `turns` has reported as new since an entry was last released. */
@@ -78,10 +70,18 @@ export class Picker {
   /** The last claim's `isFutile`. */
   #wasFutile = false;
 
-  constructor({ line, demand, worker }: { line: Line; demand: Demand; worker: CompanionWorker }) {
+  constructor(
+    { line, demand, worker }: { line: Line; demand: Demand; worker: CompanionWorker },
+    clock: Clock,
+  ) {
     this.#line = line;
     this.#demand = demand;
     this.#worker = worker;
+    const keyOf = ({ data }: StoredTimer): Key => {
+      const message = orUndefined(() => decodeTimer(data).message);
+      return message && this.#keyOf(message);
+    };
+    this.#shelves = new Shelves({ line, demand, turns: this.turns, clock, keyOf });
   }
 
   /** Records that only the last `count` released messages can still arrive. */
@@ -96,7 +96,7 @@ export class Picker {
 
   /** Returns true if the worker needs more messages of a key that seems to have entries waiting. */
   anyKeyRunsLow(room: KeyRoom = this.#demand.keyRoom(this.#inTransitKeys)): boolean {
-    return this.turns.keys().some((key) => room.runsLow(key));
+    return this.turns.keys().some((key) => room.runsLow(key)) || this.#shelves.hasWork(room);
   }
 
   /**
@@ -112,16 +112,17 @@ export class Picker {
 
   /** Claims enough entries to release up to `max`. Returns undefined if none is waiting. */
   async claim(max: number): Promise<Picked | undefined> {
-    const isStuck = this.#wasFutile && !this.#kept.isEmpty && !this.anyKeyRunsLow();
-    if (this.#hasMissedKey) await this.#searchForHiddenKey(MAX_BATCH_SIZE, undefined);
-    else if (isStuck) await this.#searchForHiddenKey(Math.max(max, SMALL_CLAIM_SIZE), this.#search);
-    this.#hasMissedKey = false;
-    const size = this.#claimSize(max);
+    const { shares } = this.#demand;
+    await this.#shelves.restore(() => this.#demand.keyRoom(this.#inTransitKeys), max);
+    // After meeting full keys, claim a whole round (up to `MAX_BATCH_SIZE`) to reach the other keys.
+    const minSize = this.#fullKeySkips > 0 ? Math.round(this.turns.roundSize) : 0;
+    const size = Math.max(Math.min(max + shares.skipsBefore(max), this.#maxUsefulClaim()), minSize);
     this.#wasCostly = false;
     this.#wasFutile = false;
     this.#fullKeySkips = 0;
     this.turns.beginClaim();
     const entries = await this.#line.claim(Math.min(size, MAX_BATCH_SIZE));
+    if (!this.#line.hasRounds) this.#shelves.onRoundsDrained();
     const { filtersReleases } = this.#demand;
     const decoded: ClaimedEntry[] = [];
     const unreadable: StoredTimer[] = [];
@@ -136,36 +137,8 @@ export class Picker {
     }
     const picked = filtersReleases
       ? this.#pick(decoded, max)
-      : { toRelease: decoded, skipped: [], spare: [], kept: [], isFutile: false };
-    return entries.length > 0 ? { ...picked, unreadable } : undefined;
-  }
-
-  #claimSize(max: number): number {
-    if (!this.#kept.isEmpty) {
-      const room = this.#demand.keyRoom(this.#inTransitKeys);
-      return this.#kept.claimSize(this.turns.keys(), room, max);
-    }
-    // After meeting full keys, claim a whole round (up to `MAX_BATCH_SIZE`) to reach the other keys.
-    const minSize = this.#fullKeySkips > 0 ? Math.round(this.turns.roundSize) : 0;
-    const skipCount = this.#demand.shares.skipsBefore(max);
-    return Math.max(Math.min(max + skipCount, this.#maxUsefulClaim()), minSize);
-  }
-
-  /**
-   * Reads the next entries of the line, without claiming them. A key's first entry can lie far from
-   * the front, as after a drop of its earlier ones, and no claim would get past the kept entries.
-   */
-  async #searchForHiddenKey(count: number, from: SearchPosition | undefined): Promise<void> {
-    const { after, depth = 0 } = from ?? {};
-    const entries = await this.#line.listWaiting(count, after);
-    const room = this.#demand.keyRoom(this.#inTransitKeys);
-    const index = entries.findIndex(({ data }) => {
-      const message = orUndefined(() => decodeTimer(data).message);
-      return message === undefined || room.runsLow(this.#keyOf(message));
-    });
-    if (index >= 0) this.#kept.reach(depth + index + 1);
-    const last = index < 0 ? entries.at(-1) : undefined;
-    this.#search = last && { after: last, depth: depth + entries.length };
+      : { toRelease: decoded, skipped: [], placed: [], spare: [], isFutile: false };
+    return entries.length > 0 || this.#line.hasOnlyShelved ? { ...picked, unreadable } : undefined;
   }
 
   /**
@@ -186,50 +159,73 @@ export class Picker {
   #pick(decoded: readonly ClaimedEntry[], max: number): Omit<Picked, "unreadable"> {
     const { shares } = this.#demand;
     const room = this.#demand.keyRoom(this.#inTransitKeys);
-    const newKeys = this.turns.recordClaim(decoded.map(({ key }) => key), !this.#line.hasWaiting);
-    shares.findSlowKeys(this.turns, room);
-    const due: ClaimedEntry[] = [];
-    const skipped: ClaimedEntry[] = [];
-    const spare: ClaimedEntry[] = [];
-    for (const candidate of decoded) {
-      const { key, entry: { data } } = candidate;
-      if (!room.hasRoomFor(key)) {
-        this.#fullKeySkips++;
-        skipped.push(candidate);
-      } else if (shares.mustYield(key, room.countOf(key))) {
-        shares.recordSkip(key, data.length);
-        skipped.push(candidate);
-      } else if (due.length === max) {
-        shares.spend(data.length);
-        spare.push(candidate);
-      } else {
-        shares.recordRelease(key);
-        room.add(key);
-        this.#inTransitKeys.push(key);
-        due.push(candidate);
-      }
-    }
+    const newKeys = this.turns.recordClaim(decoded.map(({ key }) => key), !this.#line.hasRounds);
+    shares.findSlowKeys(this.turns, room, this.#shelves.keys);
+    const sorted = this.#sortOut(decoded, max, room);
+    const { toRelease: due } = sorted;
     // One new key suggests that more follow, so the feeder should keep claiming. But `turns`
     // reports a key with few entries as new again and again, so count each key only once.
     const hasNewKey = newKeys.some((key) => !this.#alreadyReportedKeys.has(key));
     for (const key of newKeys) this.#alreadyReportedKeys.add(key);
     if (due.length > 0) this.#alreadyReportedKeys.clear();
     this.#wasCostly = this.#fullKeySkips > Math.max(SMALL_CLAIM_SIZE, due.length) && !hasNewKey;
-    this.#wasFutile = this.#fullKeySkips > 0 && !hasNewKey && !this.anyKeyRunsLow(room);
-    // A slow key must give up its turns, so only the entries of full keys are worth keeping.
-    const mayKeep = skipped.length === this.#fullKeySkips &&
-      (skipped.length > 0 || !this.#kept.isEmpty);
-    const unreleased = mayKeep ? decoded.filter((candidate) => !due.includes(candidate)) : [];
-    const rest = this.#kept.tryKeep(decoded, unreleased)
-      ? { skipped: [], spare: [], kept: unreleased }
-      : { skipped, spare, kept: [] };
-    const lastByKey = new Map(rest.kept.length > 0 ? decoded.map((one) => [one.key, one]) : []);
+    const hasMetFullKeys = this.#fullKeySkips > 0 || this.#line.hasOnlyShelved;
+    this.#wasFutile = hasMetFullKeys && !hasNewKey && !this.anyKeyRunsLow(room);
+    const lastByKey = new Map(this.#demand.hasCap ? decoded.map((one) => [one.key, one]) : []);
     for (const [key, { message }] of lastByKey) this.returns.recordClaim(key, message.body);
-    const claimedKeys = new Set(decoded.map(({ key }) => key));
-    this.#hasMissedKey = rest.kept.length > 0 && this.#line.hasWaiting &&
-      [...this.#claimedKeys.difference(claimedKeys)].some((key) => room.runsLow(key));
-    this.#claimedKeys = claimedKeys;
-    return { toRelease: due, ...rest, isFutile: this.#wasFutile && !this.#hasMissedKey };
+    return { ...sorted, isFutile: this.#wasFutile };
+  }
+
+  /** Decides for each claimed entry whether it is released now, and otherwise where it waits. */
+  #sortOut(
+    decoded: readonly ClaimedEntry[],
+    max: number,
+    room: KeyRoom,
+  ): Omit<Picked, "unreadable" | "isFutile"> {
+    const { shares } = this.#demand;
+    const due: ClaimedEntry[] = [];
+    const skipped: ClaimedEntry[] = [];
+    const placed: Placement[] = [];
+    const spare: ClaimedEntry[] = [];
+    const hasOneKey = decoded.every(({ key }) => key === decoded[0]!.key);
+    // Spare entries of capped keys keep the rounds that they had. In one round, the oldest would go
+    // first, and a new key would wait for them all.
+    const turnCounts = new Map<Key, number>();
+    const takeTurn = (key: Key): number => {
+      const count = turnCounts.get(key) ?? 0;
+      turnCounts.set(key, count + 1);
+      return count;
+    };
+    const skip = (candidate: ClaimedEntry): void => {
+      // The rest of a claim that has served its only key hides no other key, so it can stay in front.
+      const mayStay = hasOneKey && due.length > 0 && !this.#shelves.isBehindShelf(candidate);
+      if (!this.#shelves.accepts(candidate)) skipped.push(candidate);
+      else if (mayStay) spare.push(candidate);
+      else placed.push([candidate.entry, this.#shelves.add(candidate)]);
+    };
+    for (const candidate of decoded) {
+      const { key, entry: { data } } = candidate;
+      if (!room.hasRoomFor(key)) {
+        this.#fullKeySkips++;
+        skip(candidate);
+      } else if (shares.mustYield(key, room.countOf(key))) {
+        shares.recordSkip(key, data.length);
+        skip(candidate);
+      } else if (this.#shelves.isBehindShelf(candidate)) {
+        skip(candidate);
+      } else if (due.length === max) {
+        shares.spend(data.length);
+        if (hasOneKey || !this.#demand.hasCap) spare.push(candidate);
+        else placed.push([candidate.entry, this.#line.rounds.head - 1 + takeTurn(key)]);
+      } else {
+        shares.recordRelease(key);
+        takeTurn(key);
+        room.add(key);
+        this.#inTransitKeys.push(key);
+        due.push(candidate);
+      }
+    }
+    return { toRelease: due, skipped, placed, spare };
   }
 
   #keyOf({ body, headers = NO_HEADERS, key = null }: Timer["message"]): Key {

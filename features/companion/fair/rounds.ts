@@ -35,6 +35,11 @@ export class Rounds {
     return this.#head;
   }
 
+  /** A count of the rounds that have passed. Unlike the head, it never goes back. */
+  get passed(): number {
+    return this.#roundsPassed;
+  }
+
   /**
    * Records the head that the store has reported. `undefined` means that no message is waiting.
    *
@@ -55,7 +60,7 @@ export class Rounds {
 
   /** Returns how many rounds, starting at the head, the key's messages already occupy. */
   roundsOccupiedBy(key: string | undefined): number {
-    return Math.max(0, (this.#lastRounds.get(key) ?? -Infinity) + 1 - this.#roundsPassed);
+    return Math.max(0, (this.#lastRounds.get(key) ?? -1) + 1 - this.#roundsPassed);
   }
 
   /**
@@ -70,16 +75,6 @@ export class Rounds {
     }
     this.#lastRounds.set(key, this.#roundsPassed + offset);
     return this.#head + offset;
-  }
-
-  /** Moves the head back, because each key gets this many messages in the rounds before it. */
-  rewind(countByKey: ReadonlyMap<string | undefined, number>): void {
-    for (const key of countByKey.keys()) {
-      if (this.roundsOccupiedBy(key) === 0) this.#lastRounds.set(key, this.#roundsPassed - 1);
-    }
-    const roundCount = Math.max(0, ...countByKey.values());
-    this.#head -= roundCount;
-    this.#roundsPassed -= roundCount;
   }
 
   /** Reverts the key's last `reserveRound`, because the message was not stored. */

@@ -71,13 +71,13 @@ export class Shares {
    * the worker has no room for another message of a key, that key cannot count as the quickest,
    * because it could not use the slots that slow keys give up.
    */
-  findSlowKeys(turns: Turns, room: KeyRoom): void {
+  findSlowKeys(turns: Turns, room: KeyRoom, shelvedKeys: readonly Key[] = []): void {
     if (!this.mayHaveSlowKeys) return;
     const nowMs = this.#clock.elapsed();
     this.#refillBudget((nowMs - this.#refilledAtMs) / 1_000 * SKIPS_PER_SECOND);
     this.#refilledAtMs = nowMs;
     const runsByKey = this.#durations!.of(
-      turns.keys(WAITING_ROUNDS),
+      [...new Set([...turns.keys(WAITING_ROUNDS), ...shelvedKeys])],
       this.#worker.deliveries(),
       nowMs,
     );

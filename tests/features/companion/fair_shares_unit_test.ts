@@ -20,6 +20,7 @@ import { KeyRoom } from "../../../features/companion/fair/key_room.ts";
 import { Picker } from "../../../features/companion/fair/picker.ts";
 import { encodeTimer } from "../../../features/companion/timers/timer.ts";
 import { FairDay, LINE } from "../../fixtures/fair_day.ts";
+import { fakeClock } from "@bq/core/testing";
 import { test } from "../../fixtures/harness.ts";
 
 function dayTest(name: string, body: (day: FairDay) => Promise<void>) {
@@ -412,11 +413,17 @@ async function pickerWithCappedTenants(length: number) {
   const waiting = Array.from({ length }, (_, n) => `tenant-${n}`);
   const running = new Set(waiting);
   const entryOf = (key: string) => ({
+    id: `cancelable ${key}`,
     data: encodeTimer({ queue: "default", dueAtMs: 0, message: { body: Uint8Array.of(1), key } }),
   });
   const mustYield = () => false;
   const parts = {
-    line: { hasWaiting: true, claim: () => waiting.map(entryOf) },
+    line: {
+      hasWaiting: true,
+      hasRounds: true,
+      claim: () => waiting.map(entryOf),
+      listShelved: () => [],
+    },
     worker: { keyOf: ({ key }: { key: string }) => ({ key }) },
     demand: {
       hasCap: true,
@@ -430,7 +437,10 @@ async function pickerWithCappedTenants(length: number) {
       },
     },
   };
-  const picker = new Picker(parts as unknown as ConstructorParameters<typeof Picker>[0]);
+  const picker = new Picker(
+    parts as unknown as ConstructorParameters<typeof Picker>[0],
+    fakeClock(),
+  );
   await picker.claim(1);
   return { picker, waiting, running };
 }

@@ -421,3 +421,15 @@ test("run() refuses a shared rate limit if a custom store has no rateLimits()", 
   await assert.rejects(bq.handle(URN, () => {}).run({ rateLimit: RATE }), /has no rateLimits\(\)/);
   await advanceUntilSettled(bq.close(), clock);
 });
+
+test("fair workers that take each other's released messages keep a key's shared cap in use", () =>
+  withFleet(async (fleet) => {
+    const concurrency = { max: 10, key, fair: true, shared: { perKey: 5 } };
+    for (let worker = 0; worker < 3; worker++) fleet.start({ concurrency });
+    await fleet.publish(2_850, (n) => ({ key: "big", ms: Math.round(10 + 20 * (n * 0.618 % 1)) }));
+    await fleet.clock.advance(7_000);
+
+    const meanRunning = meanOf(fleet.runs, 2_000, 7_000);
+    assert.equal(peakOf(fleet.runs), 5);
+    assert.ok(meanRunning >= 0.95 * 5, `${meanRunning} of 5 permits were in use`);
+  }));

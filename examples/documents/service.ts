@@ -21,7 +21,7 @@ export type Page = { customer: string; page: number };
 /** Pass these to `bq.run` or `runWorker`. */
 export const WORKER: RunOptions = {
   priority: ["paid", "free"],
-  concurrency: { max: 20, key: ({ data }) => data.customer, fair: true, shared: { perKey: 5 } },
+  concurrency: { max: 20, key: ({ data }) => data.customer, shared: { perKey: 5 } },
   rateLimit: { max: 100, perMs: 1_000, shared: true },
 };
 

@@ -95,7 +95,7 @@ export interface ConcurrencyOptions {
    * requires a companion, into which the worker moves the backlog. A key's messages are then
    * only roughly in order.
    *
-   * @default {false}
+   * @default {true with shared.perKey, where possible}
    */
   readonly fair?: boolean;
   /**

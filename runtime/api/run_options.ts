@@ -23,6 +23,7 @@ import {
   type Flow,
   FLOW_CHECKS,
   type FlowOptions,
+  obstacleToFairness,
   resolveFlow,
 } from "./flow_options.ts";
 import { MIN_POLL_TIMEOUT_MS, type ResolvedOptions } from "./options.ts";
@@ -189,7 +190,14 @@ export function resolveRunOptions(
     (resolved) => assertWorks(resolved, clientOptions, transport),
   );
   const waitMs = Math.max(clientOptions.pollTimeoutMs, MIN_POLL_TIMEOUT_MS);
-  return [validated, resolvedQueues.map((resolved) => ({ ...resolved, waitMs }))];
+  return [
+    validated,
+    resolvedQueues.map((resolved) => ({
+      ...resolved,
+      flow: withDefaultFairness(resolved, transport),
+      waitMs,
+    })),
+  ];
 }
 
 /**
@@ -208,9 +216,22 @@ export function resolveConsumeOptions(
     waitMs = clientOptions.pollTimeoutMs,
     maxMessages = Infinity,
   } = validated;
-  const flow = resolveFlow(validated, clientOptions);
-  assertWorks({ queue, flow }, clientOptions, transport);
+  const resolved = { queue, flow: resolveFlow(validated, clientOptions) };
+  assertWorks(resolved, clientOptions, transport);
+  const flow = withDefaultFairness(resolved, transport);
   return [validated, { queue, flow, waitMs, untilEmpty: true, maxMessages }];
+}
+
+/**
+ * Makes a queue with `shared.perKey` fair, where that is harmless. Otherwise one key's backlog would
+ * hold up the other keys, although slots are free.
+ */
+function withDefaultFairness({ queue, flow }: ResolvedQueue, transport: Transport): Flow {
+  const { byKey, shared } = flow;
+  if (shared?.perKey === undefined || byKey!.fair !== undefined || byKey!.perKey === 1) return flow;
+  // With `copyFor`, as on Pulsar, the topic's other subscriptions would get every released message.
+  const isImpossible = transport.forCompanion?.copyFor || obstacleToFairness(transport, queue);
+  return isImpossible ? flow : { ...flow, byKey: { ...byKey, fair: true } };
 }
 
 /** Throws if a queue's flow options cannot work with the client's transport and companion. */

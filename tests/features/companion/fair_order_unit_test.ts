@@ -1,6 +1,6 @@
 /**
- * Tests that a fair queue under `shared.perKey` lets other keys pass, and keeps each key's messages
- * roughly in order (`features/companion/fair/kept_entries.ts` and `returns.ts`).
+ * Tests that `shared.perKey` makes a queue fair, and that such a queue keeps each key's messages
+ * roughly in order (`features/companion/fair/shelves.ts` and `returns.ts`).
  *
  * @module
  * @level unit
@@ -12,7 +12,7 @@ import { advanceUntilSettled } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type Fleet, key, withFleet } from "./fleet_fixture.ts";
 
-const CAPPED = { key, fair: true, shared: { perKey: 5 } };
+const CAPPED = { key, shared: { perKey: 5 } };
 
 /** Publishes `count` messages of a key, ten in each millisecond. */
 async function publishBacklog(fleet: Fleet, key: string, count: number, ms: number): Promise<void> {
@@ -43,21 +43,58 @@ for (const [keyCount, ms] of [[1, 200], [1, 3_000], [3, 200]] as const) {
     }));
 }
 
-test("with two workers, nine in ten messages are overtaken by less than a fifth of their key", () =>
+test("keys of very different speeds each keep their order", () =>
   withFleet(async (fleet) => {
-    await publishBacklog(fleet, "big", 600, 200);
-    for (let n = 0; n < 2; n++) fleet.start({ concurrency: CAPPED });
-    await fleet.clock.advance(32_000);
-    assert.equal(fleet.runs.length, 600);
-    const { length } = overtakerCounts(fleet).filter((count) => count >= 120);
-    assert.ok(length <= 60, `${length} messages were far behind`);
+    for (const ms of [20, 200, 3_000]) await publishBacklog(fleet, `key-${ms}`, 150, ms);
+    fleet.start({ concurrency: CAPPED });
+    await fleet.clock.advance(30 * 3_035 / 0.9);
+    assert.equal(fleet.runs.length, 450);
+    assert.equal(Math.max(...overtakerCounts(fleet)), 0);
   }));
 
-for (const [fair, isStarted] of [[true, true], [false, false]] as const) {
+for (const [workerCount, keyCount] of [[2, 1], [4, 1], [2, 12]] as const) {
+  test(`${workerCount} workers keep the order of ${keyCount} keys, apart from what each holds`, () =>
+    withFleet(async (fleet) => {
+      const count = keyCount === 1 ? 600 : 300;
+      for (let n = 0; n < keyCount; n++) await publishBacklog(fleet, `key-${n}`, count, 200);
+      for (let n = 0; n < workerCount; n++) fleet.start({ concurrency: CAPPED });
+      await fleet.clock.advance(32_000);
+      assert.equal(fleet.runs.length, count * keyCount);
+      // A message can wait in one worker for a second, while each other worker has its turn with the
+      // permits. It can also return to the line once. 50 for each worker is a budget for both.
+      const worst = Math.max(...overtakerCounts(fleet));
+      assert.ok(worst <= 50 * workerCount, `${worst} later messages have overtaken one`);
+    }));
+}
+
+const SUCCESSORS = {
+  "a worker with the same cap": CAPPED,
+  "a fair worker without a cap": { key, fair: true, max: 10 },
+  "a worker that is not fair": { max: 10 },
+};
+
+for (const [successor, concurrency] of Object.entries(SUCCESSORS)) {
+  test(`${successor} runs each message once that a stopped worker has left on shelves`, () =>
+    withFleet(async (fleet) => {
+      for (let n = 0; n < 6; n++) await publishBacklog(fleet, `key-${n}`, 100, 500);
+      const { bq } = fleet.start({ concurrency: CAPPED });
+      await fleet.clock.advance(5_000);
+      await advanceUntilSettled(bq.close(), fleet.clock);
+      const entries = await fleet.store.list("line memory:default", { max: 500 });
+      assert.ok(entries.some(({ dueAtMs }) => dueAtMs >= 1e11), "no entry is on a shelf");
+
+      fleet.start({ concurrency });
+      await fleet.clock.advance(25_000);
+      assert.equal(fleet.runs.length, 600);
+      assert.equal(new Set(fleet.runs.map(({ n }) => n)).size, 600);
+    }));
+}
+
+for (const [fair, isStarted] of [[undefined, true], [false, false]] as const) {
   test(`under shared.perKey and fair: ${fair}, a small key passes a backlog: ${isStarted}`, () =>
     withFleet(async (fleet) => {
       await publishBacklog(fleet, "big", 500, 1_000);
-      fleet.start({ concurrency: { ...CAPPED, fair } });
+      fleet.start({ concurrency: { ...CAPPED, ...fair === false && { fair } } });
       await fleet.clock.advance(3_000);
       await fleet.publish(1, () => ({ key: "small", ms: 10 }));
       await fleet.clock.advance(1_000);

@@ -25,7 +25,7 @@ import { isUncertain, type StoreCalls } from "../store/store_calls.ts";
 import { copyOfDelivery } from "../timers/timer.ts";
 import type { TimerWriter } from "../timers/timer_writer.ts";
 import { Rounds } from "./rounds.ts";
-import { FIRST_SHELF, orderedIdOf } from "./shelf_format.ts";
+import { FIRST_SHELF, isOrderedId, orderedIdOf } from "./shelf_format.ts";
 import { MAX_LINE_BYTES, MAX_LINE_MESSAGES, Totals } from "./totals.ts";
 
 /**
@@ -198,9 +198,10 @@ export class Line {
     const wasWritten = entries.some(isInStore);
     const stored = entries.map((entry, index) => {
       if (isInStore(entry, index)) return calls.waitsForReplicas ? undefined : entry;
-      // A missing entry under a cancelable message's id (`id !== version`) proves nothing, because
-      // its swap may have failed while the others succeeded.
-      return wasWritten && entry.id === entry.version ? entry : undefined;
+      // A missing entry under a cancelable message's id proves nothing, because its swap may have
+      // failed while the others succeeded.
+      const hasNewId = entry.id === entry.version || isOrderedId(entry.id);
+      return wasWritten && hasNewId ? entry : undefined;
     });
     // The write may still reach the store, so schedule the removal of its entries.
     if (!wasWritten) this.withdraw(entries);
@@ -370,17 +371,18 @@ export class Line {
     const { host: { clock, transport }, names, writer } = this.#parts;
     const message = copyOfDelivery(delivery, this.queue, transport.forCompanion);
     const timer = writer.timerOf(this.queue, message, clock.now(), { isCopy: true });
-    // Only a cancelable message has an id that differs from its version. It cannot keep that id if
-    // a topic or address feeds several queues, because a cancel would reach only one queue's copy.
+    // Only a cancelable message's timer has an id that differs from its version. It cannot keep
+    // that id if a topic or address feeds several queues, because a cancel would reach only one
+    // queue's copy.
     const keepsId = timer.id !== timer.version && !isIdTaken && !keptIds.has(timer.id) &&
       names.servedBy(this.queue).length === 1;
     if (keepsId) keptIds.add(timer.id);
     const place = { nowMs: clock.now(), hasWaited: goesToFront, uniqueId: timer.version };
-    const version = isCapped && !keepsId ? orderedIdOf(delivery.body, place) : timer.version;
+    // An ordered id is too long to be the version too.
+    const newId = isCapped && !keepsId ? orderedIdOf(delivery.body, place) : timer.version;
     return {
       ...timer,
-      id: keepsId ? timer.id : version,
-      version,
+      id: keepsId ? timer.id : newId,
       queue: this.name,
       dueAtMs: goesToFront ? this.rounds.head - 1 : this.rounds.reserveRound(key),
     };

@@ -115,3 +115,14 @@ test("a key whose first entries were dropped is found behind a full key's backlo
     await fleet.clock.advance(150_000);
     assert.equal(fleet.runs.filter(({ n }) => n >= 750).length, 50);
   }));
+
+test("a capped key's entries have versions that fit the store's limit of 40 characters", () =>
+  withFleet(async (fleet) => {
+    await publishBacklog(fleet, "big", 300, 1_000);
+    fleet.start({ concurrency: CAPPED });
+    await fleet.clock.advance(2_000);
+    const entries = await fleet.store.list("line memory:default", { max: 300 });
+    assert.ok(entries.length > 0, "no entry is in the line");
+    const longest = Math.max(...entries.map(({ version }) => version.length));
+    assert.ok(longest <= 40, `a version has ${longest} characters`);
+  }));

@@ -7,6 +7,7 @@
 
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
+import type { StoredTimer } from "../../companion/store/store.ts";
 import { dropTimers } from "../../companion/timer_changes.ts";
 import { batchSizeOf, throttle } from "../../redrive/batch.ts";
 import { type LineReadOptions, readLineEntries } from "../reading/backlog.ts";
@@ -25,6 +26,11 @@ export interface LineDropOptions extends Pick<LineReadOptions, "onUnread"> {
   readonly jobs: DroppedJobs;
 }
 
+interface Planned {
+  readonly examined: ParsedMessage;
+  readonly record: StoredTimer;
+}
+
 /**
  * Creates the step that applies a drop to the backlog. It skips messages that a worker is already
  * sending to the broker (`isLeaving`), because removing their timers would not stop them.
@@ -35,23 +41,33 @@ export function dropFromFairBacklog(
 ): Write {
   return async function* (source, rate, stop) {
     const { queue, clock } = source;
-    let remaining = max;
-    for await (const page of readLineEntries(bq, queue, { signal: stop, onUnread })) {
-      const toDrop = page.filter(({ isLeaving }) => !isLeaving).flatMap(({ message, record }) => {
-        const examined = new ParsedMessage(queue, message, bq.internals.limits);
-        if (remaining === 0 || !takeIfPlanned(examined)) return [];
-        remaining--;
-        return [{ examined, record }];
-      });
-      while (toDrop.length > 0 && !stop.aborted) {
-        const [batch, startMs] = [toDrop.splice(0, batchSizeOf(rate)), clock.elapsed()];
-        const messages = batch.map(({ examined }) => examined);
-        await saveExport?.(messages.map((message) => exportLine(message, bq.transport.name)));
-        await dropTimers(await linkOf(bq), batch.map(({ record }) => record));
-        yield { done: batch.length, failed: 0, errors: await jobs.failJobs?.(messages) ?? [] };
-        await throttle(source, rate, batch.length, startMs, stop);
+    let after: string | undefined;
+
+    /** Reads afresh for each batch, because workers send entries while the rate holds the drop up. */
+    const readBatch = async (size: number): Promise<Planned[]> => {
+      const batch: Planned[] = [];
+      for await (const page of readLineEntries(bq, queue, { signal: stop, onUnread, after })) {
+        for (const { message, record, isLeaving } of page) {
+          after = message.cursor;
+          const examined = new ParsedMessage(queue, message, bq.internals.limits);
+          if (!isLeaving && takeIfPlanned(examined)) batch.push({ examined, record });
+          if (batch.length === size) break;
+        }
+        if (batch.length > 0) break;
       }
-      if (remaining === 0) return;
+      return batch;
+    };
+
+    for (let remaining = max; remaining > 0 && !stop.aborted;) {
+      const startMs = clock.elapsed();
+      const batch = await readBatch(Math.min(batchSizeOf(rate), remaining));
+      if (batch.length === 0) return;
+      remaining -= batch.length;
+      const messages = batch.map(({ examined }) => examined);
+      await saveExport?.(messages.map((message) => exportLine(message, bq.transport.name)));
+      await dropTimers(await linkOf(bq), batch.map(({ record }) => record));
+      yield { done: batch.length, failed: 0, errors: await jobs.failJobs?.(messages) ?? [] };
+      await throttle(source, rate, batch.length, startMs, stop);
     }
   };
 }

@@ -126,3 +126,16 @@ test("a capped key's entries have versions that fit the store's limit of 40 char
     const longest = Math.max(...entries.map(({ version }) => version.length));
     assert.ok(longest <= 40, `a version has ${longest} characters`);
   }));
+
+test("a throttled drop beside a running worker counts only the messages that never run", () =>
+  withFleet(async (fleet) => {
+    await publishBacklog(fleet, "big", 300, 500);
+    const { bq } = fleet.start({ concurrency: CAPPED });
+    await fleet.clock.advance(2_000);
+    const dropping = planDrop(bq, "default").then((plan) => plan.apply({ rate: 5 }));
+    const { done } = await advanceUntilSettled(dropping, fleet.clock);
+
+    await fleet.clock.advance(40_000);
+    assert.ok(done > 20, `only ${done} messages were dropped`);
+    assert.equal(fleet.runs.length, 300 - done);
+  }));

@@ -233,7 +233,8 @@ export function spareIdOf(id: string): string {
 
 /** Returns true if a timer is stored under its message's id, so that `cancel` can find it. */
 export function hasMessageId(timer: StoredTimer): boolean {
-  return timer.id !== timer.version && !timer.id.startsWith(SPARE_ID_PREFIX) && !isTick(timer);
+  // An id from `Names.timerOf` has a space, which the ids that a writer generates lack.
+  return timer.id.includes(" ") && !timer.id.startsWith(SPARE_ID_PREFIX) && !isTick(timer);
 }
 
 /** Returns the version for `parent`'s handler to publish: `<first version>_<unique text>`. */

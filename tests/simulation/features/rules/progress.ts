@@ -318,7 +318,12 @@ class View {
   #isAtKeyCap(worker: Client, subject: Pick<DeliveryRecord, "work">): boolean {
     let freeKeySlots = this.#world.settings.perKey?.perKey ?? Infinity;
     if (freeKeySlots === Infinity) return false;
-    if (countRunning(worker, subject.work.tenant) >= freeKeySlots) return true;
+    // A duplicate that waits for its running twin keeps its place, even if it came later.
+    const duplicates = [...worker.held.values()].filter((other) =>
+      other !== subject && other.work.tenant === subject.work.tenant && other.work.running > 0 &&
+      !other.isRunning && !other.isInIntake
+    );
+    if (countRunning(worker, subject.work.tenant) + duplicates.length >= freeKeySlots) return true;
     for (const other of worker.held.values()) {
       if (other === subject) break;
       if (other.work.tenant === subject.work.tenant && !other.isInIntake) freeKeySlots--;

@@ -224,8 +224,10 @@ export interface PermitHolder {
    *
    * @param leaseMs The lease of the worker's messages. If the worker falls silent, it keeps its
    *   permits for the longest lease that it has announced, because its handlers may still run.
+   * @param isSpent True if the worker can start nothing for a while. An idle permit then goes back
+   *   immediately, instead of waiting for the worker's next message.
    */
-  want(waiting: ReadonlyMap<CapKey, number>, leaseMs: number): void;
+  want(waiting: ReadonlyMap<CapKey, number>, leaseMs: number, isSpent?: boolean): void;
   /** Returns every permit to the store as soon as it is idle. Resolves when the idle ones are back. */
   close(): Promise<void>;
 }

@@ -34,6 +34,8 @@ export interface PermitWaitsOwner {
   busySlots(): number;
   /** False while the gate is closed, or the deliveries that wait are about to be requeued. */
   mayStart(): boolean;
+  /** True while the worker has used up a rate limit of its own, so that it needs no permit. */
+  isSpent(): boolean;
   /** The number of messages that the worker receives before a slot is free. */
   prefetchCount(): number;
   /** Called when the worker has had neither a permit nor a running handler for a long time. */
@@ -212,7 +214,8 @@ export class PermitWaits {
     for (const key of mayStart && this.#hasGroupKeyCap ? this.#backlog.keysAboutToAdvance() : []) {
       demand.set(key, (demand.get(key) ?? 0) + 1);
     }
-    holder.want(demand, this.#leaseMs);
+    const isSpent = this.#owner.isSpent();
+    holder.want(isSpent ? new Map() : demand, this.#leaseMs, isSpent);
     this.#watchStarvation();
   }
 

@@ -159,6 +159,15 @@ export class RateLimits {
     return { left, waitMs };
   }
 
+  /** True if a limit of this client alone admits no start, although other workers may have some. */
+  get isExhaustedLocally(): boolean {
+    return this.#localCounters.some(({ limit, name }) => {
+      if (limit.key) return false;
+      const { left, undecided } = this.#localCapacity(limit, name);
+      return left <= 0 && !undecided;
+    });
+  }
+
   /**
    * Updates what `allowance` knows of the shared limits, where that is older than `maxAgeMs`.
    * Returns true if an answer is pending. The workers are woken when it arrives.

@@ -43,13 +43,13 @@ export class GroupPermits<User extends PermitUser> {
           wakeAll();
         });
       },
-      want: (waiting, leaseMs) => {
+      want: (waiting, leaseMs, isSpent) => {
         if (!this.#demands.has(user)) return;
         const hasFallen = [...this.#demands.get(user)!].some(([key, count]) =>
           key !== null && (waiting.get(key) ?? 0) < count && holder.idle(key) > 0
         );
         this.#demands.set(user, waiting);
-        holder.want(this.#totalDemand(), leaseMs);
+        holder.want(this.#totalDemand(), leaseMs, isSpent);
         // A queue behind this one may have left an idle permit for it.
         if (hasFallen) wakeAll();
       },

@@ -56,10 +56,10 @@ export class KeyPermits implements PermitHolder {
     };
   }
 
-  want(waiting: ReadonlyMap<CapKey, number>, leaseMs: number): void {
+  want(waiting: ReadonlyMap<CapKey, number>, leaseMs: number, isSpent?: boolean): void {
     const usable = [...waiting].filter(([key]) => this.#sharedFor(key))
       .map(([key, count]) => [key, Math.min(count, this.#idleHere(key))] as const);
-    this.#shared?.want(new Map(usable), leaseMs);
+    this.#shared?.want(new Map(usable), leaseMs, isSpent);
   }
 
   async close(): Promise<void> {

@@ -22,7 +22,8 @@ import { Sightings } from "./sightings.ts";
 
 const RENEW_MS = 3_000;
 const USABLE_FOR_MS = 10_000;
-const TURN_MS = 1_000;
+/** A permit takes up to about 150 ms to change hands, which is a tenth of such a turn. */
+const TURN_MS = 1_400;
 
 /** A permit stays this long after its handler, in which the worker can receive its next message. */
 const LINGER_MS = 100;

@@ -126,13 +126,18 @@ export class StoredPermits implements PermitHolder {
     };
   }
 
-  want(waiting: ReadonlyMap<CapKey, number>, leaseMs: number): void {
+  want(waiting: ReadonlyMap<CapKey, number>, leaseMs: number, isSpent?: boolean): void {
     if (this.#isClosed) return;
     this.#leaseMs = Math.min(Math.max(this.#leaseMs, leaseMs), MAX_LEASE_MS);
     const nowMs = this.#nowMs;
     for (const key of waiting.keys()) if (!this.#capsByKey.has(key)) this.#addCap(key);
+    const total = this.#capsByKey.get(null);
+    const isShutOut = total?.isFull === true && total.inUse === 0 && total.idle(nowMs) <= 0;
     for (const [key, cap] of this.#capsByKey) {
       cap.want(waiting.get(key) ?? 0, nowMs);
+      // Without a total permit, a lingering key permit would only hold up the worker that has one.
+      const mayLinger = !isSpent && !(isShutOut && key !== null);
+      if (!mayLinger && !waiting.get(key) && cap.isWantedByOthers) cap.withdraw();
       this.#wakeFor(cap);
     }
   }

@@ -433,3 +433,24 @@ test("fair workers that take each other's released messages keep a key's shared 
     assert.equal(peakOf(fleet.runs), 5);
     assert.ok(meanRunning >= 0.95 * 5, `${meanRunning} of 5 permits were in use`);
   }));
+
+test("three workers that take turns use 90 % of a cap of one, in total and for its key", () =>
+  withFleet(async (fleet) => {
+    await fleet.publish(200, () => ({ key: "a", ms: 200 }));
+    const concurrency = { key, fair: false, shared: { max: 1, perKey: 1 } };
+    for (let n = 0; n < 3; n++) fleet.start({ concurrency });
+    await fleet.clock.advance(25_000);
+    const use = meanOf(fleet.runs, 3_000, 25_000);
+    assert.ok(use >= 0.9, `the cap is ${use} used`);
+  }));
+
+test("a worker that has used up its own rate limit passes its permit on without lingering", () =>
+  withFleet(async (fleet) => {
+    await fleet.publish(300, () => ({ ms: 100 }));
+    const options = { concurrency: { shared: { max: 1 } }, rateLimit: { max: 4, perMs: 1_000 } };
+    for (let n = 0; n < 3; n++) fleet.start(options);
+    await fleet.clock.advance(25_000);
+    // A turn lasts 400 ms, and the next worker notices within a poll of 60 ms and a few calls.
+    const use = meanOf(fleet.runs, 3_000, 25_000);
+    assert.ok(use >= 400 / (400 + 100), `the cap is ${use} used`);
+  }));

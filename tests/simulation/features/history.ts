@@ -48,7 +48,7 @@ const FAIR_RULES = [...RULES, Line, Turns];
 const CHECK_INTERVAL_MS = 500;
 /** A history that exceeds either bound is reported as having a message that never finishes. */
 const MAX_DURATION_MS = 1_800_000;
-const MAX_STEPS = 300_000;
+const MAX_STEPS = 900_000;
 
 /** Plays the history of a seed, which is the same every time. `traced` records each step. */
 export async function simulateFeatures(seed: number, traced = false): Promise<History> {

@@ -290,8 +290,9 @@ export interface Delivery {
   readonly counting: Counting;
   /**
    * Marks a suspect, which the worker runs alone, with no other handler running. The value is 1
-   * plus the number of workers that died during such a run. Set it from the second crash on, as one
-   * is not enough evidence. A retry, a requeue and a lost connection do not count as crashes.
+   * plus the number of workers that died during such a run. One crash is not enough evidence, so
+   * after the first it is 0, which only keeps a fair worker from replacing the message with a copy.
+   * A retry, a requeue and a lost connection do not count as crashes.
    */
   readonly crashes?: number;
   /**

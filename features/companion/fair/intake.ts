@@ -534,7 +534,9 @@ export class Intake {
  */
 function canCopyWithoutLoss(delivery: Delivery): boolean {
   const { body, route, counting: { floor, replaces, beside } } = delivery;
-  if (delivery.redelivered || delivery.crashes || delivery.isCopy || floor) return false;
+  if (delivery.redelivered || delivery.crashes !== undefined || delivery.isCopy || floor) {
+    return false;
+  }
   if (route === undefined && replaces === undefined && !beside) return true;
   const { urn, attempts = 0 } = projectionOf(body) ?? {};
   return (route ?? urn) === urn && (replaces ?? attempts) === attempts && (beside ?? 0) <= attempts;

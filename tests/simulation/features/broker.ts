@@ -249,8 +249,9 @@ export class Broker {
   #crashEvidence({ deliveries, crashes, crashesAlone }: Item): Partial<Delivery> {
     const { counts, flagsRedelivery } = this.#world.brokerKind;
     if (flagsRedelivery) return deliveries > 1 ? { redelivered: true } : {};
+    if (counts || crashes === 0) return {};
     // From the second crash on, report 1, plus 1 for each crash in which the item ran alone.
-    return !counts && crashes >= 2 ? { crashes: 1 + crashesAlone } : {};
+    return { crashes: crashes === 1 ? 0 : 1 + crashesAlone };
   }
 
   /** Registers a _tick_: a message that a schedule has published. */

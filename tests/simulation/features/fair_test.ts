@@ -93,9 +93,12 @@ test("a message may run again if its worker is killed before it withdraws a retr
   await expectGreen(1_000_753, "features");
 });
 
-test("a message may wait in the line while its tenant keeps reaching its cap on every worker", async () => {
-  const { seen } = await expectGreen(2_003_395, "features");
-  assert.ok(seen.has("line waits behind a busy key"), "the seed no longer produces this situation");
+test("a duplicate that waits for its twin counts against its tenant's cap", async () => {
+  await expectGreen(2_000_128, "features");
+});
+
+test("three workers whose tenants keep reaching their caps leave no message behind", async () => {
+  await expectGreen(2_003_395, "features");
 });
 
 test("a wait behind a busy key is still excused at the moment of the message's release", async () => {

@@ -81,3 +81,7 @@ test("a key uses its cap although another key's backlog is ahead of it in a fair
     "the seed no longer produces this situation",
   );
 });
+
+test("a fair worker does not move a message after its first crash, which would lose the count", async () => {
+  await expectGreen(5_500_683, "features");
+});

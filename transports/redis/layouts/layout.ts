@@ -236,7 +236,7 @@ export function withMarks(
   for (const encodedMark of encodedMarks) {
     const [indexText, countText, ofValue = "", ofMember = ""] = encodedMark.split(":");
     const [index, count] = [Number(indexText), Number(countText)];
-    const delivery = { ...messages[index]!.delivery, ...(count > 0 && { crashes: count }) };
+    const delivery = { ...messages[index]!.delivery, crashes: count };
     messages[index] = {
       ...messages[index]!,
       delivery,

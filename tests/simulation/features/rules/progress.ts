@@ -356,7 +356,7 @@ class View {
     if (!client.isFair || client.hasWarnedOfFullBacklog || this.#isCompanionImpaired) return false;
     if (isCompanionImpairedAt(this.#world, passedOnAtMs!)) return false;
     // Moving creates a copy, which would lose the broker's count of deliveries or crashes.
-    if (redelivered || crashes || counting.floor) return false;
+    if (redelivered || crashes !== undefined || counting.floor) return false;
     return this.#isAtKeyCap(client, taken);
   }
 

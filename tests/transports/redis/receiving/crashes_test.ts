@@ -90,11 +90,7 @@ for (const layout of LAYOUTS) {
         undefined,
         undefined,
       ]);
-      assert.deepEqual(sortedCrashCounts(await crashAndReserve(fixture)), [
-        undefined,
-        undefined,
-        undefined,
-      ]);
+      assert.deepEqual(sortedCrashCounts(await crashAndReserve(fixture)), [0, 0, 0]);
       let deliveries = await crashAndReserve(fixture);
       assert.deepEqual(sortedCrashCounts(deliveries), [1, 1, 1]);
 
@@ -125,7 +121,7 @@ for (const layout of LAYOUTS) {
       await publish(fixture, 1);
       await fixture.reserveOne();
       await assertSettles(fixture, await crashAndReserve(fixture), UNSTARTED);
-      assert.equal((await fixture.reserveOne()).crashes, undefined);
+      assert.equal((await fixture.reserveOne()).crashes, 0);
       const [suspect] = await crashAndReserve(fixture);
       await (await fixture.subscription()).runsAlone!(suspect!);
       await assertSettles(fixture, [suspect!], UNSTARTED);
@@ -140,7 +136,7 @@ for (const layout of LAYOUTS) {
         delayMs: 0,
       });
       assert.equal((await fixture.reserveOne()).crashes, undefined);
-      assert.deepEqual(sortedCrashCounts(await crashAndReserve(fixture)), [undefined]);
+      assert.deepEqual(sortedCrashCounts(await crashAndReserve(fixture)), [0]);
     },
   );
 

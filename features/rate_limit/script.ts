@@ -19,8 +19,9 @@ import type { ApplyStep } from "./step.ts";
 export function stepByScript<Signal>(
   run: (script: Script, name: string, args: string[], signal: Signal) => Promise<unknown>,
 ): ApplyStep<Signal> {
-  return async (name, { count, max, perMs, grainMs, pauseMs }, signal) => {
-    const reply = await run(STEP, name, [count, max, perMs, grainMs, pauseMs].map(String), signal);
+  return async (name, { count, max, perMs, grainMs, pauseMs, minCount }, signal) => {
+    const args = [count, max, perMs, grainMs, pauseMs, minCount].map(String);
+    const reply = await run(STEP, name, args, signal);
     const [taken, left, waitMs, unused = 0]: unknown[] = Array.isArray(reply) ? reply : [];
     const grant = {
       taken: parseInteger(taken),

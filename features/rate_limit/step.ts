@@ -34,6 +34,8 @@ export interface Step {
   readonly grainMs: number;
   /** How long to grant nothing, from now; 0 for no pause. */
   readonly pauseMs: number;
+  /** The fewest starts that are worth granting: `count` for a whole grant, and otherwise 1. */
+  readonly minCount: number;
 }
 
 /** Applies a step to the window that is stored under `name`. */
@@ -46,7 +48,7 @@ export type ApplyStep<Signal = AbortSignal | undefined> = (
 /** Creates a store from its one operation. */
 export function createStore(applyStep: ApplyStep): Required<RateLimitStore> {
   return {
-    async take(name, { count, max, perMs: requestedPerMs, signal }) {
+    async take(name, { count, max, perMs: requestedPerMs, whole, signal }) {
       integer(0)("count", count);
       integer(1)("max", max);
       integer(1)("perMs", requestedPerMs);
@@ -54,7 +56,8 @@ export function createStore(applyStep: ApplyStep): Required<RateLimitStore> {
       const grainMs = max > MAX_ENTRIES ? Math.ceil(perMs / MAX_ENTRIES) : 1;
       const key = await toStoreKey(name);
       signal?.throwIfAborted();
-      return await applyStep(key, { count, max, perMs, grainMs, pauseMs: 0 }, signal);
+      const minCount = whole ? count : 1;
+      return await applyStep(key, { count, max, perMs, grainMs, pauseMs: 0, minCount }, signal);
     },
     async pause(name, forMs) {
       if (typeof forMs !== "number" || !(forMs >= 0)) {
@@ -62,7 +65,7 @@ export function createStore(applyStep: ApplyStep): Required<RateLimitStore> {
       }
       const pauseMs = Math.min(Math.ceil(forMs), MAX_SPAN_MS);
       // A pause requests no starts, so `max`, `perMs` and `grainMs` are only placeholders.
-      const step = { count: 0, max: 1, perMs: 1, grainMs: 1, pauseMs };
+      const step = { count: 0, max: 1, perMs: 1, grainMs: 1, pauseMs, minCount: 1 };
       await applyStep(await toStoreKey(name), step, undefined);
     },
   };

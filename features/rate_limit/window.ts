@@ -28,14 +28,14 @@ export interface Window {
  */
 export function advance(
   previous: Window,
-  { count, max, perMs, grainMs, pauseMs }: Step,
+  { count, max, perMs, grainMs, pauseMs, minCount }: Step,
   nowMs: number,
 ): { readonly window: Window; readonly grant: RateLimitGrant } {
   const entries = previous.entries.filter(([endsAtMs]) => endsAtMs > nowMs);
   const pausedUntilMs = Math.max(previous.pausedUntilMs, pauseMs > 0 ? nowMs + 1 + pauseMs : 0);
   const isPaused = pausedUntilMs > nowMs;
   let used = entries.reduce((sum, [, starts]) => sum + starts, 0);
-  const taken = isPaused ? 0 : Math.max(0, Math.min(count, max - used));
+  const taken = isPaused || max - used < minCount ? 0 : Math.min(count, max - used);
   if (taken > 0) {
     const endsAtMs = Math.ceil((nowMs + 1) / grainMs) * grainMs + perMs;
     // Merge into the newest entry unless it expires sooner. That keeps the entries sorted even if

@@ -47,7 +47,7 @@ export function checkKeyIsClear(
   if (key !== undefined && keyWithInstances === key) return true;
   throw new DependencyError(
     `Cannot handle '${urn}': ${option} reads an encrypted field, and sees only ciphertext, which ` +
-      "differs in every message; take the key from an unencrypted field",
+      "differs in every message; read an unencrypted field instead",
   );
 }
 

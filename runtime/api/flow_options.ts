@@ -118,7 +118,7 @@ export interface ConcurrencyOptions {
 
 /** Limits how many handlers start in a period. */
 export interface RateLimitOptions {
-  /** Maximum number of messages that start in any period of `perMs`. */
+  /** Maximum number of messages that start in any period of `perMs`, or their total `cost`. */
   readonly max: number;
   /** The length of the period, in milliseconds. */
   readonly perMs: number;
@@ -128,6 +128,13 @@ export interface RateLimitOptions {
    * @default {one limit for the whole queue}
    */
   readonly key?: KeyOf;
+  /**
+   * Returns how many starts a message counts as, such as its tokens. It is rounded up, and 0 exempts
+   * the message. Any other result than a number from 0 to `max` dead-letters the message.
+   *
+   * @default {1 for each message}
+   */
+  readonly cost?: (message: KeyedMessage) => unknown;
   /**
    * Shares the limit between all workers, through the companion. Otherwise each client has its own
    * limit, so three processes start up to three times `max`.
@@ -276,7 +283,10 @@ function assertKeepsSharedLimits(
 ): void {
   const dropped = replacedLimits.find((replaced) =>
     (replaced.shared || replaced.store) &&
-    !limits.some((limit) => hasSameCounter(limit, replaced) && !limit.store === !replaced.store)
+    !limits.some((limit) =>
+      hasSameCounter(limit, replaced) && !limit.store === !replaced.store &&
+      !limit.cost === !replaced.cost
+    )
   );
   if (dropped === undefined || limits.length === 0) return;
   throw new BabelQueueError(
@@ -457,6 +467,7 @@ function parseRateLimits(
     max: integer(1),
     perMs: integer(1),
     key: callable,
+    cost: callable,
     shared: flag,
     store,
     name: plainName,
@@ -476,6 +487,7 @@ function parseRateLimits(
         "unset, because 'store' already shares the limit",
       );
     }
+    if (limit.cost && limit.store) assertTakesTurns(limit.store, `${prefix}cost`);
     // Two limits of one list must not share a counter. Keyed and unkeyed limits never do.
     const sharesCounter = (other: RateLimitOptions): boolean =>
       hasSameCounter(other, limit) && other.store === limit.store;
@@ -484,6 +496,16 @@ function parseRateLimits(
     }
     return limit;
   });
+}
+
+/** Throws if a store lacks `pause`, without which a costly message could wait forever. */
+export function assertTakesTurns(store: RateLimitStore, option: string): void {
+  if (store.pause !== undefined) return;
+  throw new BabelQueueError(
+    "invalid_option",
+    `Cannot set option '${option}': the limit's store has no pause() method, which holds back ` +
+      "cheap messages for a costly one. Implement it, or use another store",
+  );
 }
 
 function parseCircuitBreaker(

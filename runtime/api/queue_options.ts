@@ -107,7 +107,8 @@ function ownOptionsOf(queue: string, value: unknown): FlowOptions {
 export function yieldLimitOf(queue: string, order: QueueOrder): RateLimitOptions | undefined {
   const limit = order.flow.rateLimits.find(({ key, shared, store }) => !key && (shared || store));
   if (order.weights || limit === undefined || queue === order.queues.at(-1)) return undefined;
-  return { ...limit, name: `${limit.name}>${queue}`, max: UNREACHABLE_MAX };
+  const { cost: _, ...countingStarts } = limit;
+  return { ...countingStarts, name: `${limit.name}>${queue}`, max: UNREACHABLE_MAX };
 }
 
 /** Returns the `perKey` that the queues in `priority` share, if it is below any `shared.perKey`. */

@@ -13,6 +13,11 @@ export interface RateLimitRequest {
   readonly max: number;
   /** The length of the period, in milliseconds. */
   readonly perMs: number;
+  /**
+   * If true, the store grants all of `count` or none, because a part of a message's cost is of no
+   * use. A store that ignores this stays safe, but wastes some of the quota.
+   */
+  readonly whole?: boolean;
   /** Aborted when the worker no longer waits for the answer. */
   readonly signal?: AbortSignal;
 }

@@ -65,6 +65,8 @@ export interface Placement {
   readonly hasComputedKey?: boolean;
   /** The message's key for each rate limit. Absent or empty without limits or a handler to run. */
   readonly limitKeys?: readonly (string | undefined)[];
+  /** The message's cost in each rate limit. Absent unless one of them has a `cost`. */
+  readonly limitCosts?: readonly number[] | undefined;
   /** Throws if decrypting the payload changes one of the message's keys. */
   readonly checkKeys?: KeyCheck | undefined;
   /** True for a job, whose run may finish immediately because the job was cancelled. */

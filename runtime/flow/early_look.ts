@@ -2,7 +2,7 @@
  * Decodes a delivery as soon as it arrives, instead of when its handler starts.
  *
  * The worker does this when it needs the delivery's _placement_, the facts that decide when it may
- * start: its keys for `concurrency` and the rate limits, its batch handler, and whether it is a
+ * start: its keys for `concurrency` and the rate limits, its costs, its batch handler, and whether it is a
  * _suspect_, a message that may have crashed a worker.
  *
  * @module
@@ -15,6 +15,7 @@ import type { Placement } from "../delivery/active_delivery.ts";
 import { type Examination, type ExaminationRules, examine, UNREAD } from "../delivery/examine.ts";
 import { keyOfDelivery } from "../api/keys.ts";
 import type { KeyWatch } from "./key_watch.ts";
+import { computeCost } from "./message_cost.ts";
 import type { Flow, KeyedMessage } from "../api/flow_options.ts";
 
 export interface ArrivalExamination {
@@ -22,7 +23,7 @@ export interface ArrivalExamination {
   readonly placement: Placement;
 }
 
-/** Examines a delivery and finds its placement. If a key function throws, the delivery fails. */
+/** Examines a delivery and finds its placement. If a key or cost function throws, the delivery fails. */
 export function examineOnArrival(
   delivery: Delivery,
   rules: ExaminationRules & { readonly flow: Flow },
@@ -51,6 +52,12 @@ export function examineOnArrival(
     const limitKeys = rateLimits.map(({ key: keyFunction }) =>
       keyFunction && keyWatch.computeKey(keyFunction, keyedMessage, "rateLimit.key")
     );
+    const limitCosts = rateLimits.some(({ cost }) => cost)
+      // A limit does not apply to a message without its key, which may lack the cost's field too.
+      ? rateLimits.map((limit, index) =>
+        limit.key && limitKeys[index] === undefined ? 0 : computeCost(limit, keyedMessage)
+      )
+      : undefined;
     const concurrencyKey = byKey &&
       keyWatch.computeKey(byKey.key ?? publishedKey, keyedMessage, "concurrency.key");
     const hasComputedKey = byKey?.key !== undefined;
@@ -67,6 +74,7 @@ export function examineOnArrival(
       key: concurrencyKey,
       hasComputedKey,
       limitKeys,
+      limitCosts,
       checkKeys,
       mayBeCancelled,
       batchRoute,

@@ -42,7 +42,7 @@ export class KeyWatch {
   }
 
   /**
-   * Checks that decrypting a message changes none of its keys. Fields can be optional, so the checks
+   * Checks that decrypting a message changes none of its keys and costs. Fields can be optional, so the checks
    * go on until each encrypted field has passed in a message that has every key.
    *
    * @throws {DependencyError} if a key changes.
@@ -53,7 +53,7 @@ export class KeyWatch {
     decryptedData: unknown,
     listFields: () => readonly string[] = () => [],
   ): void {
-    if (byKey?.key === undefined && rateLimits.every(({ key }) => key === undefined)) return;
+    if (byKey?.key === undefined && rateLimits.every(({ key, cost }) => !key && !cost)) return;
     const { urn } = encrypted;
     const fields = listFields();
     const passedFields = this.#passedFields.get(urn);
@@ -67,7 +67,10 @@ export class KeyWatch {
       };
       if (!checkKeyIsClear(urn, option, keyOf, encrypted.data, decryptedData)) hasEveryKey = false;
     };
-    for (const { key } of rateLimits) check(key, "'rateLimit.key'");
+    for (const { key, cost } of rateLimits) {
+      check(key, "'rateLimit.key'");
+      check(cost, "'rateLimit.cost'");
+    }
     check(byKey?.key, "'concurrency.key'");
     if (hasEveryKey) this.#passedFields.set(urn, new Set([...passedFields ?? [], ...fields]));
   }

@@ -9,6 +9,7 @@
  * - A long wait happens outside the worker, where that is possible: as a delay on the broker, or as
  *   a _timer_, a delayed copy in the optional companion store.
  * - Once the worker's look-ahead is full, a short wait for a key's limit also happens outside.
+ * - Under a limit with a cost, some deliveries stay however long they wait: see `cost_waits.ts`.
  *
  * If the broker cannot delay and there is no companion, a delivery waits here for up to
  * `retry.maxLocalDelayMs`, and is then requeued. `bq timers now` cannot reach a delay on the
@@ -26,7 +27,9 @@ import type { Deadline } from "../../internal/util/deadlines.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { choicesOf } from "../delivery/choices.ts";
-import type { Refusal } from "./rate_limits.ts";
+import { LARGE_FRACTION } from "./cost_turns.ts";
+import { CostWaits } from "./cost_waits.ts";
+import type { Refusal } from "./counters.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /** Maximum number of names whose `ReturnSchedule` is remembered. The oldest are forgotten. */
@@ -54,6 +57,7 @@ interface ReturnSchedule {
 
 /** The rate-limited deliveries of one worker. */
 export class LimitWaits {
+  readonly costs: CostWaits = new CostWaits();
   readonly #env: DeliveryEnvironment;
   readonly #tryAgain: (deliveries: ActiveDelivery[]) => void;
   readonly #groups: Map<string, WaitGroup> = new Map();
@@ -79,7 +83,12 @@ export class LimitWaits {
   }
 
   hasWaitingFor(name: string): boolean {
-    return this.#groups.has(name);
+    return this.#groups.has(name) || this.costs.totalOf(name) > 0;
+  }
+
+  /** Returns true if a limit has refused the delivery, and has not admitted it since. */
+  wasRefused(active: ActiveDelivery): boolean {
+    return active.run === undefined && this.#waitingSinceMs.has(active);
   }
 
   /** The longest wait that a limit has given a delivery here; Infinity if a key is paused. */
@@ -98,9 +107,12 @@ export class LimitWaits {
    */
   bookBrokerDelay(active: ActiveDelivery, refusal: Refusal, isFull: boolean): number | undefined {
     const { clock, choices, companion, options: { retry: { maxLocalDelayMs } } } = this.#env;
-    const { name, waitMs, unused = 0, undecided, limit: { max, perMs, key: keyOf } } = refusal;
+    const { name, waitMs, unused = 0, undecided, cost, limit: { max, perMs, key: keyOf } } =
+      refusal;
     // The length of the wait is not known yet.
     if (undecided) return undefined;
+    // A worker that stops at an empty queue would not be there for the delivery's turn.
+    if (this.costs.mustStay(refusal) && !this.#env.mode.endsWithQueue) return undefined;
     const timerPolicy = keyOf && companion?.link?.waitingPolicyOf(active.delivery);
     const timerWouldHideCrash = timerPolicy && this.#mayHaveCrashed(active);
     if (
@@ -118,20 +130,28 @@ export class LimitWaits {
     if (waitStrategy === "delayOnce" && !canSpareDelivery(active.delivery)) return undefined;
     // A broker without delays would redeliver immediately, so first wait here as long as allowed.
     if (waitStrategy === "requeue") return waitedMs >= maxLocalDelayMs ? 0 : undefined;
-    const waitingAhead = this.#groups.get(name)?.deliveries.size ?? 0;
+    const waitingAhead = cost === undefined
+      ? this.#groups.get(name)?.deliveries.size ?? 0
+      : this.costs.totalOf(name);
     const untilStartMs = waitMs + Math.floor(waitingAhead / max) * perMs;
     // A short wait stays here, unless the worker is full and needs the room for other keys.
-    if (waitedMs + untilStartMs <= maxLocalDelayMs && !(isFull && keyOf)) return undefined;
+    // In a strict `priority`, the deliveries that wait here keep their key from the lower queues.
+    const hasEnoughOfKey = refusal.shortage !== undefined && !this.#env.flow.strictOrder &&
+      waitingAhead > LARGE_FRACTION * max;
+    const makesRoom = keyOf !== undefined && (isFull || hasEnoughOfKey);
+    if (waitedMs + untilStartMs <= maxLocalDelayMs && !makesRoom) return undefined;
     if (timerWouldHideCrash) this.#warnOfCountReset();
     // Space the returns at the pace of the limit, so that each message is sent away only about
     // once. After a pause, the limit may have `unused` capacity. Backdating the schedule by that
     // many steps lets as many messages return together.
     const stepMs = perMs / max;
-    const earliestPacedMs = nowMs + untilStartMs - Math.max(0, unused - waitingAhead - 1) * stepMs;
+    const starts = cost ?? 1;
+    const earliestPacedMs = nowMs + untilStartMs -
+      Math.max(0, unused - waitingAhead - starts) * stepMs;
     const previous = this.#returnSchedules.get(name);
     const pacedMs = Math.max(
       earliestPacedMs,
-      previous && previous.returnMs > nowMs ? previous.pacedMs + stepMs : earliestPacedMs,
+      previous && previous.returnMs > nowMs ? previous.pacedMs + starts * stepMs : earliestPacedMs,
     );
     const returnMs = Math.max(pacedMs, nowMs + untilStartMs);
     const resetAtMs = previous?.resetAtMs ?? -Infinity;
@@ -184,22 +204,32 @@ export class LimitWaits {
     if (!this.#waitingSinceMs.has(active)) {
       this.#waitingSinceMs.set(active, this.#env.clock.elapsed());
     }
-    // Waits of unknown length get their own group, under a prefix that no counter's name has.
-    const name = refusal.undecided ? `\n${refusal.name}` : refusal.name;
+    const name = this.#groupNameOf(refusal);
+    this.costs.add(active, refusal);
     const group = this.#groups.get(name) ?? this.#createGroup(name, refusal);
     group.deliveries.add(active);
     this.#groups.set(name, group);
     this.#groupByDelivery.set(active, group);
   }
 
-  #createGroup(name: string, { waitMs, isPause, undecided }: Refusal): WaitGroup {
+  /** Other waits than the counter's own get a prefix that no counter's name has. */
+  #groupNameOf({ name, undecided, shortage }: Refusal): string {
+    if (undecided) return `\n${name}`;
+    // Each cost fits at another time.
+    return shortage
+      ? `\n${Math.ceil(this.#env.clock.elapsed() + shortage.retryMs)}\n${name}`
+      : name;
+  }
+
+  #createGroup(name: string, { waitMs, isPause, undecided, shortage }: Refusal): WaitGroup {
     const { deadlines, options: { retry: { maxLocalDelayMs } } } = this.#env;
     const deliveries = new Set<ActiveDelivery>();
     const tryAgain = (): void => this.#tryAgain([...deliveries]);
     void undecided?.then(tryAgain);
-    const deadline = undecided
-      ? undefined
-      : deadlines.add(Math.min(waitMs, Math.max(maxLocalDelayMs, 1_000)), tryAgain);
+    const deadline = undecided ? undefined : deadlines.add(
+      Math.min(shortage?.retryMs ?? waitMs, Math.max(maxLocalDelayMs, 1_000)),
+      tryAgain,
+    );
     // A pause counts as endless, so that a shutdown does not wait for it.
     return { name, deliveries, deadline, waitMs: isPause ? Infinity : waitMs };
   }
@@ -214,6 +244,7 @@ export class LimitWaits {
     const group = this.#groupByDelivery.get(active)!;
     this.#groupByDelivery.delete(active);
     this.#keptAsEvidence.delete(active);
+    this.costs.remove(active);
     group.deliveries.delete(active);
     if (group.deliveries.size > 0) return;
     this.#groups.delete(group.name);

@@ -1,8 +1,8 @@
 /**
  * Applies a queue's rate limits: how many messages may be received, and which of them may start.
  *
- * A limit counts handler _starts_ under a _name_: `<limit or queue name>/<perMs>`, followed by
- * `/<key>` if it has a key function. There are two kinds:
+ * A limit counts handler _starts_ under a _name_ (see `counters.ts`). With a `cost`, a message counts
+ * as several starts (see `cost_turns.ts`). There are two kinds of limit:
  *
  * - A _local_ limit counts in this client. `filterByLocalLimits` checks it and `reserve` sets a start aside. The
  *   start is counted in the tick in which user code begins, so the limit is exact.
@@ -22,28 +22,22 @@
 
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
+import { CostRounds, type SharedCounter } from "./cost_rounds.ts";
+import { CostTurns } from "./cost_turns.ts";
+import {
+  costOf,
+  type Counter,
+  counterNameFor,
+  counterNameOf,
+  groupByCounterName,
+  keyedNameFor,
+  type Refusal,
+  type Refuse,
+} from "./counters.ts";
 import type { KeyClaims } from "./key_claims.ts";
 import { SharedLimit, type SharedLimitEnvironment } from "./shared_limit.ts";
 import type { SlidingWindows } from "./sliding_window.ts";
 import type { PausedGrant, RateLimitGrant } from "../api/rate_limit_store.ts";
-
-/** Why a delivery may not start now. */
-export interface Refusal {
-  readonly limit: RateLimitOptions;
-  /** The name of the counter, or of the pause, that has refused the delivery. */
-  readonly name: string;
-  /** The time until the limit grants a start again. */
-  readonly waitMs: number;
-  /** True if the delivery's key is paused after an HTTP 429. */
-  readonly isPause?: true;
-  /** The number of starts that the limit has available when the pause ends. */
-  readonly unused?: number | undefined;
-  /**
-   * Set if the remaining starts are reserved but not yet counted, so that the wait is unknown. It
-   * resolves when one of them is released, or the last is counted.
-   */
-  readonly undecided?: Promise<void> | undefined;
-}
 
 /**
  * How many runs `postponeCharges` affects. Charging late is not the default, because a run that is refused
@@ -54,20 +48,8 @@ const LATE_CHARGE_RUN_COUNT = 100;
 /** The `limit` in a paused tenant's refusal. With `perMs: 0`, its messages return all together. */
 const UNPACED_LIMIT: RateLimitOptions = { max: 1, perMs: 0, key: () => null };
 
-/** Called for each delivery that may not start now. */
-export type Refuse = (active: ActiveDelivery, refusal: Refusal) => void;
-
-/** A limit, its index in `Placement.limitKeys`, and its name without a key. */
-interface Counter {
-  readonly limit: RateLimitOptions;
-  readonly index: number;
-  /** Such as `partner/1000`. Stores keep their counters under names that begin with it. */
-  readonly name: string;
-}
-
-interface SharedCounter extends Counter {
-  readonly store: SharedLimit;
-}
+/** `turns` is set if the limit has a cost. */
+type LocalCounter = Counter & { readonly turns?: CostTurns | undefined };
 
 /** The rate limits of one queue. Its `Gate` owns them. */
 export class RateLimits {
@@ -77,8 +59,12 @@ export class RateLimits {
   /** Set for a queue in a strict `priority`. */
   readonly #keyClaims: KeyClaims | undefined;
   readonly #env: SharedLimitEnvironment;
-  readonly #localCounters: Counter[] = [];
+  readonly #localCounters: LocalCounter[] = [];
   readonly #sharedCounters: SharedCounter[] = [];
+  /** The local and shared limits that have a cost. */
+  readonly #costCounters: (Counter & { readonly turns: CostTurns })[] = [];
+  /** Set if a shared limit has a cost. */
+  readonly #rounds: CostRounds | undefined;
   /** How many more runs `postponeCharges` affects, and whether those are only jobs or all messages. */
   #lateChargesRemaining = 0;
   #lateScope: "jobs" | "all" = "jobs";
@@ -100,14 +86,18 @@ export class RateLimits {
     options.forEach((limit, index) => {
       const counter = { limit, index, name: counterNameOf(limit, queue) };
       const store = limit.shared ? env.companionStore : limit.store;
-      if (store === undefined) {
-        this.#localCounters.push(counter);
-      } else {
-        this.#sharedCounters.push({ ...counter, store: new SharedLimit(limit, store, env) });
-      }
+      const shared = store && new SharedLimit(limit, store, env);
+      const turns = limit.cost && new CostTurns(counter, windows, env.clock, shared);
+      if (shared) this.#sharedCounters.push({ ...counter, store: shared, turns });
+      else this.#localCounters.push({ ...counter, turns });
+      if (turns) this.#costCounters.push({ ...counter, turns });
     });
     // Ask keyed limits first. They refuse more often, and a refusal wastes any earlier grant.
-    this.#sharedCounters.sort((a, b) => Number(!a.limit.key) - Number(!b.limit.key));
+    this.#sharedCounters.sort(keyedFirst);
+    // A message whose own key is full must not take the turn of a limit for all keys.
+    if (this.#costCounters.length > 0) this.#localCounters.sort(keyedFirst);
+    const hasSharedCost = this.#sharedCounters.some(({ turns }) => turns);
+    this.#rounds = hasSharedCost ? new CostRounds(this.#sharedCounters, keyClaims) : undefined;
   }
 
   /** True if any limit is shared, so that a start needs a store's answer. */
@@ -140,7 +130,7 @@ export class RateLimits {
       left = Math.min(left, grant.left);
       waitMs = Math.max(waitMs, grant.waitMs);
     };
-    for (const { limit, name } of this.#localCounters) {
+    for (const { limit, name, turns } of this.#localCounters) {
       // The next message's key is unknown, so a keyed local limit cannot restrict receiving.
       if (limit.key) continue;
       const { left, waitMs, undecided } = this.#localCapacity(limit, name);
@@ -148,15 +138,44 @@ export class RateLimits {
         this.#watchedReservations.add(undecided);
         void undecided.then(this.#env.changed);
       }
-      restrictTo({ left, waitMs: undecided ? Infinity : waitMs });
+      restrictTo(turns?.allowance(left) ?? { left, waitMs: undecided ? Infinity : waitMs });
     }
-    for (const { limit, name, store } of this.#sharedCounters) {
+    for (const { limit, name, store, turns } of this.#sharedCounters) {
       // The next message's key is unknown, so a keyed limit only matters if its store is failing or
       // has yet to answer. The empty key serves to check that.
       const grant = store.peek(limit.key ? `${name}/` : name);
-      if (!limit.key || store.failure || grant.waitMs === Infinity) restrictTo(grant);
+      if (store.failure || grant.waitMs === Infinity) restrictTo(grant);
+      else if (!limit.key) restrictTo(turns?.allowance(grant.left) ?? grant);
     }
     return { left, waitMs };
+  }
+
+  /** Returns how many messages the worker may hold for which it has yet to ask. */
+  receivable(): number {
+    let { left } = this.allowance();
+    for (const { limit, turns } of this.#costCounters) {
+      if (!limit.key) left = Math.min(left, turns.maxUnasked);
+    }
+    return left;
+  }
+
+  /** Returns how many starts of a limit the queue's average message counts as. */
+  meanCostOf(limit: RateLimitOptions): number {
+    return this.#costCounters.find((counter) => counter.limit === limit)?.turns.meanCost ?? 1;
+  }
+
+  /** Returns true if other messages are, or were, held back until this delivery's cost fits. */
+  hasTakenTurn(active: ActiveDelivery): boolean {
+    return this.#costCounters.some((counter) =>
+      counter.turns.hasTakenTurn(active, counterNameFor(counter, active) ?? "")
+    );
+  }
+
+  /** Called when a delivery leaves the worker until a booked time. */
+  forgetPromises(active: ActiveDelivery): void {
+    for (const counter of this.#costCounters) {
+      counter.turns.forget(active, counterNameFor(counter, active) ?? "");
+    }
   }
 
   /** True if a limit of this client alone admits no start, although other workers may have some. */
@@ -189,6 +208,13 @@ export class RateLimits {
     for (const counter of this.#localCounters) {
       const { limit } = counter;
       for (const [name, group] of groupByCounterName(counter, deliveries, refused)) {
+        if (counter.turns) {
+          this.#refuseUnfitting(counter, name, group, (active, refusal) => {
+            refused.add(active);
+            onRefused(active, refusal);
+          });
+          continue;
+        }
         const { left, waitMs, undecided } = this.#localCapacity(limit, name);
         for (const active of group.slice(left)) {
           refused.add(active);
@@ -199,6 +225,37 @@ export class RateLimits {
       }
     }
     return refused.size === 0 ? deliveries : deliveries.filter((active) => !refused.has(active));
+  }
+
+  /** Refuses those of a name's deliveries whose cost does not fit into a local limit now. */
+  #refuseUnfitting(
+    counter: LocalCounter,
+    name: string,
+    group: readonly ActiveDelivery[],
+    onRefused: Refuse,
+  ): void {
+    const { limit } = counter;
+    const turns = counter.turns!;
+    let { left } = this.#localCapacity(limit, name);
+    for (const active of group) {
+      const cost = turns.weigh(active);
+      const turnMs = turns.turnWaitMs(active, name);
+      if (turnMs > 0) onRefused(active, turns.refuseForTurn(active, name, turnMs));
+      else if (cost <= left) left -= cost;
+      else onRefused(active, this.#refusalOfCost(counter, name, active));
+    }
+  }
+
+  #refusalOfCost(counter: LocalCounter, name: string, active: ActiveDelivery): Refusal {
+    const { limit, turns } = counter;
+    const cost = costOf(counter, active);
+    // The cost fits exactly when a limit that is lower by `cost - 1` has a start left.
+    const lowered = { count: 0, max: limit.max - cost + 1, perMs: limit.perMs };
+    const { left, waitMs } = this.#windows.take(name, lowered, this.#env.clock.elapsed());
+    if (left === 0) return turns!.refuseForRoom(active, name, waitMs);
+    // Only starts that are not counted yet are in the way, so the next try finds the real wait.
+    const { undecided } = this.#localCapacity(lowered, name);
+    return { limit, name, waitMs: 0, undecided, cost };
   }
 
   /**
@@ -215,6 +272,11 @@ export class RateLimits {
       this.#lateChargesRemaining--;
     }
     const deliveriesToCharge = deliveries.filter(({ chargePoint }) => chargePoint === "atStart");
+    if (this.#rounds) {
+      const granted = new Set(await this.#rounds.take(deliveriesToCharge, onRefused));
+      const asked = new Set(deliveriesToCharge);
+      return deliveries.filter((active) => granted.has(active) || !asked.has(active));
+    }
     const refused = new Set<ActiveDelivery>();
     for (const counter of this.#sharedCounters) {
       const { limit, store } = counter;
@@ -269,9 +331,10 @@ export class RateLimits {
     for (const active of this.#localCounters.length > 0 ? deliveries : []) {
       const applicableLimits = this.#localCounters.flatMap((counter) => {
         const name = counterNameFor(counter, active);
-        return name === undefined
-          ? []
-          : { name, max: counter.limit.max, perMs: counter.limit.perMs };
+        if (name === undefined) return [];
+        counter.turns?.forget(active, name);
+        const { max, perMs } = counter.limit;
+        return { name, max, perMs, cost: costOf(counter, active) };
       });
       this.#windows.reserve(active, applicableLimits);
     }
@@ -339,13 +402,14 @@ export class RateLimits {
       onRefused(active, { limit: UNPACED_LIMIT, name, waitMs, isPause: true });
     }
     for (const counter of this.#keyedCounters) {
-      for (const [name, group] of groupByCounterName(counter, deliveries, refused)) {
-        const refusal = this.#refusalByPause(counter, name);
-        if (refusal === undefined) continue;
-        for (const active of group) {
-          refused.add(active);
-          onRefused(active, refusal);
-        }
+      for (const active of deliveries) {
+        const name = refused.has(active) ? undefined : keyedNameFor(counter, active);
+        const refusal = name === undefined ? undefined : this.#refusalByPause(counter, name);
+        const cost = costOf(counter, active);
+        // An HTTP 429 stops a free message too, but a claim concerns only the quota.
+        if (refusal === undefined || (cost === 0 && !refusal.isPause)) continue;
+        refused.add(active);
+        onRefused(active, counter.limit.cost ? { ...refusal, cost } : refusal);
       }
     }
   }
@@ -367,7 +431,7 @@ export class RateLimits {
 
   /** Returns how many starts a local limit has left under `name`, minus the reserved ones. */
   #localCapacity(
-    { max, perMs }: RateLimitOptions,
+    { max, perMs }: Pick<RateLimitOptions, "max" | "perMs">,
     name: string,
   ): Pick<RateLimitGrant, "left"> & Pick<Refusal, "waitMs" | "undecided"> {
     const capacity = this.#windows.take(name, { count: 0, max, perMs }, this.#env.clock.elapsed());
@@ -379,34 +443,6 @@ export class RateLimits {
   }
 }
 
-/**
- * Returns the name under which a delivery is counted. Returns undefined if it is exempt: it has no
- * key for this limit, no handler will run, or only its `onFinalFailure` hook is left to run.
- */
-function counterNameFor(
-  { limit, index, name }: Counter,
-  { placement: { limitKeys }, finalFailure }: ActiveDelivery,
-): string | undefined {
-  if (limitKeys === undefined || finalFailure) return undefined;
-  if (!limit.key) return name;
-  return limitKeys[index] === undefined ? undefined : `${name}/${limitKeys[index]}`;
-}
-
-/** Groups deliveries by the name under which they count, omitting refused and exempt ones. */
-function groupByCounterName(
-  counter: Counter,
-  deliveries: readonly ActiveDelivery[],
-  refused: ReadonlySet<ActiveDelivery>,
-): Map<string, ActiveDelivery[]> {
-  const groups = Map.groupBy(
-    deliveries,
-    (active) => refused.has(active) ? undefined : counterNameFor(counter, active),
-  );
-  groups.delete(undefined);
-  return groups as Map<string, ActiveDelivery[]>;
-}
-
-/** Returns the name under which a limit counts, locally or in its store. */
-export function counterNameOf({ name, perMs }: RateLimitOptions, queue: string): string {
-  return `${name ?? queue}/${perMs}`;
+function keyedFirst(a: Counter, b: Counter): number {
+  return Number(!a.limit.key) - Number(!b.limit.key);
 }

@@ -30,7 +30,12 @@ import {
   withTimeout,
 } from "../../internal/util/timeouts.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
-import type { PausedGrant, RateLimitGrant, RateLimitStore } from "../api/rate_limit_store.ts";
+import type {
+  PausedGrant,
+  RateLimitGrant,
+  RateLimitRequest,
+  RateLimitStore,
+} from "../api/rate_limit_store.ts";
 
 const STORE_TIMEOUT_MS = 5_000;
 const MAX_BACK_OFF_MS = 5_000;
@@ -75,6 +80,16 @@ interface LastAnswer extends Pick<PausedGrant, "left" | "unused"> {
   readonly freeAtMs: number;
   /** The end of a pause that this process has requested. */
   pausedUntilMs?: number | undefined;
+  /** When a cost last had to wait, although the name may have had starts left. */
+  shortAtMs?: number | undefined;
+}
+
+/** Whether a cost fits under a name. */
+export interface Room extends Pick<PausedGrant, "unused"> {
+  /** The starts that are left, or 0 if they are fewer than the cost. */
+  readonly room: number;
+  /** The time until the cost fits, or 0. */
+  readonly waitMs: number;
 }
 
 /** The stores' last answers to one client. Its queues share them, because they can share a limit. */
@@ -162,10 +177,21 @@ export class SharedLimit {
     return true;
   }
 
-  /** Returns true if a name was exhausted or paused at its last answer, until at most a period ago. */
+  /**
+   * Returns true if a name was exhausted or paused at its last answer, until at most a period ago. A
+   * cost's wait takes up to a period itself, so it counts for two.
+   */
   wasJustFull(name: string): boolean {
-    const { left, freeAtMs = 0 } = this.#lastAnswers.get(name) ?? {};
-    return left === 0 && this.#env.clock.elapsed() < freeAtMs + this.#limit.perMs;
+    const { left, freeAtMs = 0, shortAtMs = -Infinity } = this.#lastAnswers.get(name) ?? {};
+    const { perMs } = this.#limit;
+    const fullUntilMs = Math.max(left === 0 ? freeAtMs : -Infinity, shortAtMs + perMs);
+    return this.#env.clock.elapsed() < fullUntilMs + perMs;
+  }
+
+  /** Records that a cost has to wait under a name. */
+  noteShortage(name: string): void {
+    const lastAnswer = this.#lastAnswers.get(name);
+    if (lastAnswer) lastAnswer.shortAtMs = this.#env.clock.elapsed();
   }
 
   /** Returns how many starts a name had left at the last answer, even if it was paused. */
@@ -185,6 +211,30 @@ export class SharedLimit {
       this.#requestsByName.set(name, [{ count, resolve }]);
       void this.#serveRequests(name);
     });
+  }
+
+  /** Like `take`, for a caller that merges its own requests. Returns the number of starts. */
+  async takeNow(name: string, count: number, isWhole: boolean): Promise<number> {
+    return this.remainingWaitMs(name) > 0 ? 0 : await this.#takeFromStore(name, count, isWhole);
+  }
+
+  /** Asks whether a cost fits, and takes nothing. It never rejects: in an outage, nothing fits. */
+  async look(name: string, cost: number): Promise<Room> {
+    const knownWaitMs = this.remainingWaitMs(name);
+    if (knownWaitMs > 0 && (cost === 1 || this.failure)) {
+      return { room: 0, waitMs: knownWaitMs, unused: this.#lastAnswers.get(name)?.unused };
+    }
+    // The cost fits exactly when a limit that is lower by `cost - 1` has a start left.
+    const margin = cost - 1;
+    const grant = await this.#ask(name, { count: 0, max: this.#limit.max - margin });
+    if (grant === undefined) return { room: 0, waitMs: Math.max(1, this.remainingWaitMs(name)) };
+    const room = grant.left && grant.left + margin;
+    const unused = grant.unused && grant.unused + margin;
+    const isRoomKnown = room > 0 || margin === 0 || unused !== undefined;
+    // Otherwise a cheaper message may still fit, so the name must not count as exhausted.
+    const guess = { left: Math.min(margin, this.unusedOf(name) ?? 0), waitMs: 0 };
+    this.#remember(name, isRoomKnown ? { left: room, waitMs: grant.waitMs, unused } : guess);
+    return { room, waitMs: room > 0 ? 0 : Math.max(1, grant.waitMs), unused };
   }
 
   /**
@@ -208,7 +258,9 @@ export class SharedLimit {
         count += requests[0]!.count;
         mergedRequests.push(requests.shift()!);
       }
-      let granted = this.remainingWaitMs(name) > 0 ? 0 : await this.#takeFromStore(name, count);
+      let granted = this.remainingWaitMs(name) > 0
+        ? 0
+        : await this.#takeFromStore(name, count, false);
       const waitMs = Math.max(1, this.remainingWaitMs(name));
       for (const request of mergedRequests) {
         const taken = Math.min(granted, request.count);
@@ -226,11 +278,22 @@ export class SharedLimit {
   }
 
   /** Calls the store, remembers its answer, and returns the number of starts that it granted. */
-  async #takeFromStore(name: string, count: number): Promise<number> {
-    const { max, perMs } = this.#limit;
+  async #takeFromStore(name: string, count: number, isWhole: boolean): Promise<number> {
+    const request = { count, max: this.#limit.max, ...(isWhole && { whole: true }) };
+    const grant = await this.#ask(name, request);
+    if (grant !== undefined) this.#remember(name, grant);
+    return grant?.taken ?? 0;
+  }
+
+  /** Calls the store. Returns undefined if it fails, or if no worker waits for the answer. */
+  async #ask(
+    name: string,
+    request: Pick<RateLimitRequest, "count" | "max" | "whole">,
+  ): Promise<PausedGrant | undefined> {
+    const { perMs } = this.#limit;
     const { clock } = this.#env;
     const noWorkersSignal = this.#env.noWorkersSignal();
-    if (noWorkersSignal.aborted) return 0;
+    if (noWorkersSignal.aborted) return undefined;
     const calledAtMs = clock.elapsed();
     // Calls for other names may be held up with this one, and must not make it look punctual.
     const { usualMs } = this.#callTimes;
@@ -239,7 +302,7 @@ export class SharedLimit {
         STORE_TIMEOUT_MS,
         withoutStalls(clock),
         noWorkersSignal,
-        (signal) => callAsPromise(() => this.#store.take(name, { count, max, perMs, signal })),
+        (signal) => callAsPromise(() => this.#store.take(name, { ...request, perMs, signal })),
         () => new ConnectionError(`no response within ${STORE_TIMEOUT_MS} ms`),
       );
       if (![taken, left, waitMs].every((value) => Number.isFinite(value) && value >= 0)) {
@@ -255,26 +318,29 @@ export class SharedLimit {
       const durationMs = nowMs - calledAtMs;
       if (taken > 0 || usualMs === undefined) this.#callTimes.record(calledAtMs, nowMs);
       const isLate = this.#isLate(durationMs - (usualMs ?? durationMs));
-      if (taken > 0 && isLate) return this.#takeFromStore(name, count);
-      const pausedUntilMs = this.#lastAnswers.get(name)?.pausedUntilMs;
-      // During a pause, a custom store answers as if the limit were used up, and does not report
-      // `unused` (the starts left despite the pause). So keep the count from before the pause.
-      const unusedBeforePause = left === 0 && nowMs < (pausedUntilMs ?? nowMs)
-        ? this.unusedOf(name)
-        : undefined;
-      const freeAtMs = nowMs + (left > 0 ? 0 : waitMs);
-      this.#lastAnswers.set(name, {
-        left,
-        atMs: nowMs,
-        unused: unused ?? unusedBeforePause,
-        freeAtMs,
-        pausedUntilMs,
-      });
-      return taken;
+      return taken > 0 && isLate ? this.#ask(name, request) : { taken, left, waitMs, unused };
     } catch (error) {
       if (!noWorkersSignal.aborted) this.#recordFailure(error);
-      return 0;
+      return undefined;
     }
+  }
+
+  #remember(name: string, { left, waitMs, unused }: Omit<PausedGrant, "taken">): void {
+    const nowMs = this.#env.clock.elapsed();
+    const { pausedUntilMs, shortAtMs } = this.#lastAnswers.get(name) ?? {};
+    // During a pause, a custom store answers as if the limit were used up, and does not report
+    // `unused` (the starts left despite the pause). So keep the count from before the pause.
+    const unusedBeforePause = left === 0 && nowMs < (pausedUntilMs ?? nowMs)
+      ? this.unusedOf(name)
+      : undefined;
+    this.#lastAnswers.set(name, {
+      left,
+      atMs: nowMs,
+      unused: unused ?? unusedBeforePause,
+      freeAtMs: nowMs + (left > 0 ? 0 : waitMs),
+      pausedUntilMs,
+      shortAtMs,
+    });
   }
 
   /**

@@ -30,6 +30,8 @@ interface Window {
 
 export interface NamedLimit extends Pick<RateLimitRequest, "max" | "perMs"> {
   readonly name: string;
+  /** The number of starts. */
+  readonly cost: number;
 }
 
 /** The reservations under one name that are neither counted nor cancelled yet. */
@@ -49,13 +51,13 @@ export class SlidingWindows {
   readonly #heldCountByName: Map<string, number> = new Map();
   #windowCountForCleanup = MAX_ENTRIES;
 
-  /** Reserves one start under each limit, until {@linkcode SlidingWindows.endReservation}. */
+  /** Reserves starts under each limit, until {@linkcode SlidingWindows.endReservation}. */
   reserve(owner: object, limits: readonly NamedLimit[]): void {
     this.#reservedLimitsByOwner.set(owner, limits);
-    for (const { name } of limits) {
+    for (const { name, cost } of limits) {
       const reservations = this.#reservationsByName.get(name) ?? { count: 0 };
       this.#reservationsByName.set(name, reservations);
-      reservations.count++;
+      reservations.count += cost;
     }
   }
 
@@ -82,9 +84,9 @@ export class SlidingWindows {
   #removeReservations(owner: object, isStartUsed: boolean): readonly NamedLimit[] {
     const limits = this.#reservedLimitsByOwner.get(owner) ?? [];
     this.#reservedLimitsByOwner.delete(owner);
-    for (const { name } of limits) {
+    for (const { name, cost } of limits) {
       const reservations = this.#reservationsByName.get(name)!;
-      reservations.count--;
+      reservations.count -= cost;
       // A used start frees no room, so it wakes the waiters only if it was the last reservation.
       if (reservations.count === 0) this.#reservationsByName.delete(name);
       else if (isStartUsed) continue;
@@ -97,13 +99,13 @@ export class SlidingWindows {
   /** Counts the starts even without room, which a larger limit of the same name may have taken. */
   #countStarts(limits: readonly NamedLimit[], atMs: number): void {
     for (const limit of limits) {
-      this.#addStarts(this.#prunedWindow(limit.name, atMs), limit, 1, atMs);
+      this.#addStarts(this.#prunedWindow(limit.name, atMs), limit, atMs);
     }
   }
 
   #adjustHeld(limits: readonly NamedLimit[], change: 1 | -1): void {
-    for (const { name } of limits) {
-      const count = (this.#heldCountByName.get(name) ?? 0) + change;
+    for (const { name, cost } of limits) {
+      const count = (this.#heldCountByName.get(name) ?? 0) + change * cost;
       if (count === 0) this.#heldCountByName.delete(name);
       else this.#heldCountByName.set(name, count);
     }
@@ -134,13 +136,15 @@ export class SlidingWindows {
   /** Grants and counts up to `count` starts, as `RateLimitStore.take` does. */
   take(name: string, { count, max, perMs }: RateLimitRequest, nowMs: number): RateLimitGrant {
     const window = this.#prunedWindow(name, nowMs);
-    const { entries } = window;
-    const room = Math.max(0, max - window.used - (this.#heldCountByName.get(name) ?? 0));
+    const unheldMax = max - (this.#heldCountByName.get(name) ?? 0);
+    const room = Math.max(0, unheldMax - window.used);
     const taken = Math.max(0, Math.min(count, room));
-    if (taken > 0) this.#addStarts(window, { name, max, perMs }, taken, nowMs);
+    if (taken > 0) this.#addStarts(window, { name, max, perMs, cost: taken }, nowMs);
     const left = room - taken;
-    const waitMs = entries[0] ? entries[0].endsAtMs - nowMs : perMs;
-    return { taken, left, waitMs: left > 0 ? 0 : waitMs };
+    if (left > 0) return { taken, left, waitMs: 0 };
+    let { used } = window;
+    const freeing = window.entries.find(({ count }) => (used -= count) < unheldMax);
+    return { taken, left, waitMs: freeing ? freeing.endsAtMs - nowMs : perMs };
   }
 
   /** Drops a name's expired starts and returns its window. A new window is not stored yet. */
@@ -153,7 +157,7 @@ export class SlidingWindows {
     return window;
   }
 
-  #addStarts(window: Window, { name, max, perMs }: NamedLimit, count: number, nowMs: number): void {
+  #addStarts(window: Window, { name, max, perMs, cost: count }: NamedLimit, nowMs: number): void {
     const { entries } = window;
     const resolutionMs = perMs / MAX_ENTRIES;
     const endsAtMs = perMs +

@@ -16,7 +16,7 @@ import type { RateLimitOptions } from "../api/flow_options.ts";
 import { type QueueOrder, yieldLimitOf } from "../api/queue_options.ts";
 import { rateLimitStoreOf } from "../delivery/companion_link.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
-import { counterNameOf } from "../flow/rate_limits.ts";
+import { counterNameOf } from "../flow/counters.ts";
 import { SlidingWindows } from "../flow/sliding_window.ts";
 
 /** The longest pause of a yield limit, which bounds how long it outlasts the queue's messages. */
@@ -69,6 +69,7 @@ export class RateClaim {
   /**
    * Holds up the lower queues of all workers until the limit has the starts that this queue lacks.
    *
+   * @param lackingCount In the limit's own units, which are messages unless it has a `cost`.
    * @param waitMs The time until the limit admits a start again.
    */
   pauseOtherWorkers(lackingCount: number, waitMs: number): void {

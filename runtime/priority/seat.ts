@@ -9,7 +9,8 @@
  * - In a strict order, the higher queues are ahead.
  * - With weights, each start advances the seat's _turn_ by `1 / weight`. The lowest turn is ahead.
  * - _Recovery_ is ahead of everything, because a starved queue could not heal itself: a message that
- *   may have crashed a worker, a circuit breaker's probe, or a message that must run again.
+ *   may have crashed a worker, a circuit breaker's probe, a message that must run again, or one
+ *   for whose cost the others are held back.
  *
  * A drained queue keeps one receive open, so that an urgent message gets the next slot.
  *
@@ -338,7 +339,7 @@ export class Seat {
     if (lackingCount <= 0 || waitMs === Infinity) return;
     // An old answer misses the starts that the limit has regained, so get a new one first.
     if (left > 0 && limits.refresh(lookMs)) return;
-    this.#rateClaim.pauseOtherWorkers(lackingCount, waitMs);
+    this.#rateClaim.pauseOtherWorkers(lackingCount * limits.meanCostOf(limit), waitMs);
   }
 
   /** The limit regains starts as time passes, and no event tells of that while it has some left. */

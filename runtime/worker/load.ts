@@ -54,7 +54,7 @@ export interface LoadParts {
 }
 
 export function measureLoad(env: DeliveryEnvironment, parts: LoadParts): Load {
-  const { slots, order, settler, isolation } = parts;
+  const { slots, order, settler, isolation, backlog } = parts;
   const { starts, lateResults } = slots;
   const { loops: redeliveryLoops, pendingCount: settling } = settler;
   let waitingSinceMs = Infinity;
@@ -67,6 +67,10 @@ export function measureLoad(env: DeliveryEnvironment, parts: LoadParts): Load {
     const { wait } = active;
     if (wait || active.isAtWork) counts[wait?.countsAs ?? "inFlight"]++;
     stallReasons.add(wait?.stall);
+    // A refused delivery is `ready` again while its next try waits for the store's answer.
+    if (backlog.slotsAwaitingLimit > 0 && backlog.limitWaits.wasRefused(active)) {
+      stallReasons.add("rateLimit");
+    }
     if (active.isAtWork) progressAtMs = Math.max(progressAtMs, active.run!.progressAtMs);
     if (active.isInBacklog) waitingSinceMs = Math.min(waitingSinceMs, active.arrivedAtMs);
     else if (active.run && !active.letsOthersPass && order.isOrdered(active)) {

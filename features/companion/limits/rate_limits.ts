@@ -16,18 +16,21 @@ export function sharedRateLimits(
   { scope }: Names,
   clock: Clock,
 ): () => RateLimitStore {
-  let limits: RateLimitStore | undefined;
-  const scoped: RateLimitStore = {
-    take: (name, request) => limits!.take(scope + name, request),
-    pause: async (name, forMs) => await limits!.pause?.(scope + name, forMs),
-  };
+  let scoped: RateLimitStore | undefined;
   return () => {
-    limits ??= store.rateLimits?.(clock);
-    if (limits) return scoped;
+    scoped ??= withScope(store.rateLimits?.(clock), scope);
+    if (scoped) return scoped;
     throw new BabelQueueError(
       "invalid_option",
       `Cannot set option 'rateLimit.shared': the companion's store (${store.name}) has no ` +
         "rateLimits() method. Implement it, or give the limit a 'store' instead",
     );
+  };
+}
+
+function withScope(limits: RateLimitStore | undefined, scope: string): RateLimitStore | undefined {
+  return limits && {
+    take: (name, request) => limits.take(scope + name, request),
+    ...(limits.pause && { pause: async (name, forMs) => await limits.pause!(scope + name, forMs) }),
   };
 }

@@ -5,7 +5,8 @@
 --         pause ends.
 --         2 optionally, a sorted set of the windows' names, scored by their ends. The hash then
 --         has no expiry, because a full server would evict it. The caller deletes ended windows.
--- ARGV    the `Step`: count, max, perMs, grainMs, pauseMs. With a second key, the window's name.
+-- ARGV    the `Step`: count, max, perMs, grainMs, pauseMs, minCount. With a second key, the
+--         window's name.
 -- Returns the grant's `taken`, `left` and `waitMs`, and the starts that remain for after a pause.
 --         Once 100 windows have ended, it adds the time and their names.
 -- Atomic  One HSET makes the whole change. A full server refuses only a script's first write, so
@@ -13,7 +14,7 @@
 
 local key, window_ends = KEYS[1], KEYS[2]
 local count, max, per = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
-local grain, pause = tonumber(ARGV[4]), tonumber(ARGV[5])
+local grain, pause, min_count = tonumber(ARGV[4]), tonumber(ARGV[5]), tonumber(ARGV[6])
 
 -- The documented Redis user may not run TIME. From Redis 7 on, a key's expiry minus its TTL gives
 -- the time too.
@@ -55,7 +56,7 @@ while first <= last do
   first, used = first + 1, used - starts
 end
 if pause > 0 then paused = math.max(paused, now + 1 + pause) end
-local taken = paused > now and 0 or math.max(0, math.min(count, max - used))
+local taken = (paused > now or max - used < min_count) and 0 or math.min(count, max - used)
 
 local ended
 if taken > 0 or pause > 0 then
@@ -70,7 +71,7 @@ if taken > 0 or pause > 0 then
   redis.call('HSET', key, 'first', first, 'last', last, 'used', used, 'paused', paused, unpack(newest))
   for at = oldest, first - 1 do redis.call('HDEL', key, at) end
   redis.call('PEXPIREAT', key, math.max(ends, paused))
-  local added = window_ends and redis.pcall('ZADD', window_ends, math.max(ends, paused), ARGV[6])
+  local added = window_ends and redis.pcall('ZADD', window_ends, math.max(ends, paused), ARGV[7])
   if type(added) == 'number' then redis.pcall('PERSIST', key) end
   if added == 1 and redis.call('ZCOUNT', window_ends, '-inf', now) >= 100 then
     ended = { now, redis.call('ZRANGEBYSCORE', window_ends, '-inf', now, 'LIMIT', 0, 100) }

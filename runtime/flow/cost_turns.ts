@@ -1,0 +1,218 @@
+/**
+ * Keeps a costly message from starving under a rate limit with a `cost`.
+ *
+ * A message gets all of its cost or none. Cheaper messages may pass one that does not fit, but they
+ * would take the room as fast as it comes back. So:
+ *
+ * 1. A refusal _promises_ the message the time at which it would fit if nothing else started.
+ * 2. From that time on, the message is _overtaken_. If it still does not fit, it takes the counter's
+ *    _turn_, which is a pause under a second name, in the client and in the limit's store.
+ * 3. Only overtaken messages start during a turn. The turn lapses just after its message would fit.
+ *
+ * A turn is a lease that each try renews, so it soon ends if its message is cancelled or its worker
+ * stops. Promises are kept by message id, so they outlast a requeue.
+ *
+ * @module
+ */
+
+import type { Clock } from "../../core/clock.ts";
+import { BoundedMap } from "../../internal/util/bounded_map.ts";
+import type { RateLimitGrant } from "../api/rate_limit_store.ts";
+import type { ActiveDelivery } from "../delivery/active_delivery.ts";
+import { costOf, type Counter, type Refusal } from "./counters.ts";
+import type { SharedLimit } from "./shared_limit.ts";
+import type { SlidingWindows } from "./sliding_window.ts";
+
+const TURN_LEASE_MS = 60_000;
+const RENEW_TURN_MS = 30_000;
+
+/** A turn outlasts its message's wait by this part of the period, so that the message is first. */
+const GRACE = { fraction: 0.01, minMs: 20, maxMs: 1_000 } as const;
+
+/** The promise to a message that waits for another's turn. A turn needs up to one whole period. */
+const PERIODS_BEHIND_A_TURN = 1.25;
+
+/**
+ * A cost above this part of `max` is _large_. A worker holds no more than that in ordinary messages,
+ * because they can all be overtaken, and would then pass a large message that has the turn.
+ */
+export const LARGE_FRACTION = 0.1;
+
+/** A message is _costly_ above this multiple of the mean, in which the last cost has this weight. */
+const COSTLY_FACTOR = 2;
+const MEAN_WEIGHT = 1 / 8;
+
+const MAX_REMEMBERED = 10_000;
+
+/** What a refused message was promised. Times are by `Clock.elapsed`. */
+interface PromisedStart {
+  atMs: number;
+  /** When the message first took the turn, or when `isDueForCheck` last returned true. */
+  checkedAtMs?: number;
+}
+
+/** The turns of one limit with a cost, as one queue sees them. Times are by `Clock.elapsed`. */
+export class CostTurns {
+  /** A moving average of the costs above 0. It starts low, so a first large message is costly. */
+  meanCost = 1;
+  readonly #counter: Counter;
+  readonly #windows: SlidingWindows;
+  readonly #clock: Clock;
+  readonly #store: SharedLimit | undefined;
+  readonly #promises: Map<string, PromisedStart> = new BoundedMap(MAX_REMEMBERED);
+  /** By name, the oldest large message that has the turn. Even overtaken ones wait for it here. */
+  readonly #largeTurns: Map<string, { promisedAtMs: number; untilMs: number }> = new BoundedMap(
+    MAX_REMEMBERED,
+  );
+  readonly #inMean: WeakSet<ActiveDelivery> = new WeakSet();
+  /** Until then, the queue receives nothing, because not even an ordinary message would fit. */
+  #closedUntilMs = -Infinity;
+  #ownTurn = { renewAtMs: -Infinity, untilMs: -Infinity };
+
+  constructor(counter: Counter, windows: SlidingWindows, clock: Clock, store?: SharedLimit) {
+    this.#counter = counter;
+    this.#windows = windows;
+    this.#clock = clock;
+    this.#store = store;
+  }
+
+  /** Converts the limit's room to messages. It allows at least one, which may be free. */
+  allowance(room: number): Pick<RateLimitGrant, "left" | "waitMs"> {
+    const nowMs = this.#clock.elapsed();
+    // The message that has the turn may have been requeued, and must be back in time to renew it.
+    const { renewAtMs, untilMs } = this.#ownTurn;
+    const opensAtMs = Math.min(this.#closedUntilMs, nowMs < untilMs ? renewAtMs : Infinity);
+    if (nowMs < opensAtMs) return { left: 0, waitMs: opensAtMs - nowMs };
+    return { left: Math.max(1, Math.floor(room / this.meanCost)), waitMs: 0 };
+  }
+
+  /** The number of messages that the worker may hold before it knows whether they fit. */
+  get maxUnasked(): number {
+    return Math.max(1, Math.floor(LARGE_FRACTION * this.#counter.limit.max / this.meanCost));
+  }
+
+  /** Returns a delivery's cost, and adds it to the mean the first time. */
+  weigh(active: ActiveDelivery): number {
+    const cost = costOf(this.#counter, active);
+    if (!this.#inMean.has(active)) this.meanCost += (cost - this.meanCost) * MEAN_WEIGHT;
+    this.#inMean.add(active);
+    return cost;
+  }
+
+  /** Returns the time that a delivery was promised, or Infinity if it has not been refused. */
+  promisedAtMs(active: ActiveDelivery, name: string): number {
+    return this.#promiseOf(active, name)?.atMs ?? Infinity;
+  }
+
+  isOvertaken(active: ActiveDelivery, name: string): boolean {
+    return this.promisedAtMs(active, name) <= this.#clock.elapsed();
+  }
+
+  hasTakenTurn(active: ActiveDelivery, name: string): boolean {
+    return this.#promiseOf(active, name)?.checkedAtMs !== undefined;
+  }
+
+  /** Returns true once for each renewal of a delivery's turn, so that it can check for a cancel. */
+  isDueForCheck(active: ActiveDelivery, name: string): boolean {
+    const promise = this.#promiseOf(active, name);
+    const nowMs = this.#clock.elapsed();
+    if (promise?.checkedAtMs === undefined || nowMs < promise.checkedAtMs + RENEW_TURN_MS) {
+      return false;
+    }
+    promise.checkedAtMs = nowMs;
+    return true;
+  }
+
+  /** Asks the store whether another worker has the turn. `turnWaitMs` then knows the answer. */
+  async readTurn(name: string): Promise<void> {
+    await this.#store!.take(turnNameOf(name), 0);
+  }
+
+  /** Returns how long a delivery must wait for another message's turn, or 0. */
+  turnWaitMs(active: ActiveDelivery, name: string): number {
+    const nowMs = this.#clock.elapsed();
+    const promisedAtMs = this.promisedAtMs(active, name);
+    if (promisedAtMs <= nowMs) {
+      const large = this.#largeTurns.get(name);
+      return large && large.promisedAtMs < promisedAtMs ? Math.max(0, large.untilMs - nowMs) : 0;
+    }
+    const turnName = turnNameOf(name);
+    const inStoreMs = this.#store?.remainingWaitMs(turnName) ?? 0;
+    return Math.max(this.#windows.pausedMs(turnName, nowMs), inStoreMs);
+  }
+
+  /** Refuses a delivery because another message has the turn for `waitMs`. */
+  refuseForTurn(active: ActiveDelivery, name: string, waitMs: number): Refusal {
+    const patienceMs = PERIODS_BEHIND_A_TURN * this.#counter.limit.perMs;
+    const promise = this.#promiseOf(active, name) ?? this.#promise(active, name, patienceMs);
+    return this.#refusal(active, name, waitMs, promise);
+  }
+
+  /** Refuses a delivery whose cost fits only after `waitMs`. If overtaken, it takes the turn. */
+  refuseForRoom(active: ActiveDelivery, name: string, waitMs: number): Refusal {
+    const nowMs = this.#clock.elapsed();
+    const promise = this.#promiseOf(active, name) ?? this.#promise(active, name, waitMs);
+    if (promise.atMs <= nowMs) this.#takeTurn(active, name, waitMs, promise);
+    promise.atMs = Math.min(promise.atMs, nowMs + waitMs);
+    return this.#refusal(active, name, waitMs, promise);
+  }
+
+  /** Called when a delivery has got its cost, or leaves the worker until a booked time. */
+  forget(active: ActiveDelivery, name: string): void {
+    if (this.#promises.size > 0) this.#promises.delete(promiseKeyOf(active, name));
+  }
+
+  #takeTurn(active: ActiveDelivery, name: string, waitMs: number, promise: PromisedStart): void {
+    const { max, perMs } = this.#counter.limit;
+    const nowMs = this.#clock.elapsed();
+    const graceMs = Math.min(Math.max(GRACE.fraction * perMs, GRACE.minMs), GRACE.maxMs);
+    const forMs = Math.ceil(Math.min(waitMs, TURN_LEASE_MS) + graceMs);
+    const untilMs = nowMs + forMs;
+    promise.checkedAtMs ??= nowMs;
+    this.#ownTurn = { renewAtMs: nowMs + RENEW_TURN_MS, untilMs };
+    const large = this.#largeTurns.get(name);
+    const isOldest = !large || large.untilMs <= nowMs || promise.atMs <= large.promisedAtMs;
+    if (isOldest && costOf(this.#counter, active) > LARGE_FRACTION * max) {
+      this.#largeTurns.set(name, { promisedAtMs: promise.atMs, untilMs });
+    }
+    const turnName = turnNameOf(name);
+    // The grace covers an extension this small, so it is not worth a call.
+    if (forMs - this.#windows.pausedMs(turnName, nowMs) < graceMs / 2) return;
+    this.#windows.pause(turnName, untilMs);
+    this.#store?.pause(turnName, forMs);
+  }
+
+  #refusal(active: ActiveDelivery, name: string, waitMs: number, promise: PromisedStart): Refusal {
+    const { limit } = this.#counter;
+    const nowMs = this.#clock.elapsed();
+    const cost = costOf(this.#counter, active);
+    const isCostly = cost > COSTLY_FACTOR * this.meanCost;
+    if (!isCostly) {
+      const wasClosed = nowMs < this.#closedUntilMs;
+      this.#closedUntilMs = Math.min(wasClosed ? this.#closedUntilMs : Infinity, nowMs + waitMs);
+    }
+    this.#store?.noteShortage(name);
+    const retryMs = Math.min(waitMs, promise.atMs > nowMs ? promise.atMs - nowMs : RENEW_TURN_MS);
+    const hasTurn = promise.checkedAtMs !== undefined;
+    return { limit, name, waitMs, cost, shortage: { retryMs, isCostly, hasTurn } };
+  }
+
+  #promiseOf(active: ActiveDelivery, name: string): PromisedStart | undefined {
+    return this.#promises.size > 0 ? this.#promises.get(promiseKeyOf(active, name)) : undefined;
+  }
+
+  #promise(active: ActiveDelivery, name: string, afterMs: number): PromisedStart {
+    const promise = { atMs: this.#clock.elapsed() + afterMs };
+    this.#promises.set(promiseKeyOf(active, name), promise);
+    return promise;
+  }
+}
+
+/** It has the form of a key's claim, but no queue has the empty name. */
+function turnNameOf(counterName: string): string {
+  return `>${counterName}`;
+}
+
+function promiseKeyOf({ message }: ActiveDelivery, name: string): string {
+  return `${name}\n${message.messageId}`;
+}

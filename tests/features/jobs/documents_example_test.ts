@@ -6,11 +6,16 @@
  */
 
 import assert from "node:assert/strict";
+import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
-import { createService, DOCUMENT, type Page, WORKER } from "../../../examples/documents/service.ts";
+import { Jobs } from "@bq/core/jobs";
+import { redis } from "@bq/redis";
+import { createService, DOCUMENT, type Page } from "../../../examples/documents/service.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { child } from "../../fixtures/child.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
+
+const KEY = crypto.getRandomValues(new Uint8Array(32));
 
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
@@ -30,7 +35,7 @@ for (const where of ["memory", "Redis"]) {
   }, { ignore: where === "Redis" && ignore });
 }
 
-test("two workers together keep the cap of each customer and the rate limit", async () => {
+test("two workers together keep the cap of each customer and the limit on tokens", async () => {
   const gate = Promise.withResolvers<void>();
   const inFlight = { ada: 0, bob: 0 } as Record<string, number>;
   const startsMs: number[] = [];
@@ -42,15 +47,14 @@ test("two workers together keep the cap of each customer and the rate limit", as
     inFlight[customer]!--;
     return `${customer} ${page}`;
   }
-  const services = [1, 2].map(() => createService(readPage, broker().url));
-  const running = services.map(({ bq }) => bq.run(WORKER));
-  const { jobs } = services[0]!;
+  const services = await Promise.all([1, 2].map(() => createService(readPage, KEY, broker().url)));
+  const stop = new AbortController();
+  const running = services.map(({ run }) => run(stop.signal));
+  const { jobs, upload } = services[0]!;
   try {
     const beganAtMs = systemClock.elapsed();
     const ids = await Promise.all(
-      ["ada", "bob"].map((customer) =>
-        jobs.publish(DOCUMENT, { customer, pages: 120 }, { queue: "free" })
-      ),
+      ["ada", "bob"].map((customer) => upload({ customer, file: "scan.pdf", pages: 120 }, "free")),
     );
     await eventually(() => assert.deepEqual(inFlight, { ada: 5, bob: 5 }));
     gate.resolve();
@@ -58,28 +62,47 @@ test("two workers together keep the cap of each customer and the rate limit", as
     const [texts] = await Promise.all(ids.map((id) => jobs.result<string[]>(id)));
     assert.deepEqual(texts, Array.from({ length: 120 }, (_, index) => `ada ${index + 1}`));
     assert.equal(peak, 5);
-    // At 100 a second, call 201 needs a third window, however fast or slow the machine is.
+    // The tokens allow 80 pages a second, so call 161 needs a third window on any machine.
     assert.ok(
-      startsMs[200]! - beganAtMs >= 2_000,
-      `call 201 came at ${startsMs[200]! - beganAtMs}`,
+      startsMs[160]! - beganAtMs >= 2_000,
+      `call 161 came at ${startsMs[160]! - beganAtMs}`,
     );
   } finally {
     gate.resolve();
-    await Promise.all([...services.map(({ bq }) => bq.close()), ...running]);
+    stop.abort();
+    await Promise.all(running);
   }
 }, { ignore });
 
 test("a paying customer's document starts before the free ones that were published earlier", async () => {
-  const { bq, jobs } = createService(() => Promise.resolve(""));
+  const { bq, jobs, run } = await createService(() => Promise.resolve(""), KEY);
   const customers: unknown[] = [];
   bq.use((ctx, next) => (customers.push(Object(ctx.data).customer), next()));
   const ids = [];
   for (const [customer, queue] of [["ada", "free"], ["bob", "free"], ["eve", "paid"]] as const) {
-    ids.push(await jobs.publish(DOCUMENT, { customer, pages: 2 }, { queue }));
+    ids.push(await jobs.publish(DOCUMENT, { customer, file: "scan.pdf", pages: 2 }, { queue }));
   }
-  const running = bq.run(WORKER);
-  await Promise.all(ids.map((id) => jobs.result(id))).finally(() => bq.close());
+  const stop = new AbortController();
+  const running = run(stop.signal);
+  await Promise.all(ids.map((id) => jobs.result(id))).finally(() => stop.abort());
   await running;
 
   assert.equal(customers[0], "eve");
 });
+
+test("a client without the key cannot read the result of a document", async () => {
+  const { url } = broker();
+  const { jobs, upload, run } = await createService(() => Promise.resolve("private"), KEY, url);
+  const stranger = new BabelQueue(redis(url), { companion: true });
+  const stop = new AbortController();
+  const running = run(stop.signal);
+  try {
+    const id = await upload({ customer: "ada", file: "scan.pdf", pages: 1 }, "free");
+
+    assert.deepEqual(await jobs.result(id), ["private"]);
+    await assert.rejects(new Jobs(stranger).result(id), { name: "DecryptError" });
+  } finally {
+    stop.abort();
+    await Promise.all([stranger.close(), running]);
+  }
+}, { ignore });

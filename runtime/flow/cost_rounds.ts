@@ -112,8 +112,10 @@ export class CostRounds {
     });
     groups.sort((a, b) => a.promisedAtMs === b.promisedAtMs ? 0 : a.promisedAtMs - b.promisedAtMs);
     await Promise.all([...accounts.values()].map((account) => this.#look(account)));
-    for (const { candidates } of groups) choose(candidates);
+    // Workers that ask together must agree on the order, or each could drain another counter, and
+    // none could start. So it depends on what they all see, and not on this round's choice.
     const byFullness = [...accounts.values()].sort((a, b) => freeShareOf(a) - freeShareOf(b));
+    for (const { candidates } of groups) choose(candidates);
     for (const sameCounter of Map.groupBy(byFullness, ({ counter }) => counter).values()) {
       await Promise.all(sameCounter.map(takeFrom));
     }
@@ -148,11 +150,9 @@ export class CostRounds {
     // A delivery that is known to wait for a claim or a turn needs no answer.
     const asking = charges.filter(({ candidate }) => !turns?.turnWaitMs(candidate.active, name));
     if (account.claimedMs > 0 || asking.length === 0) return;
-    const heedsTurn = turns &&
-      asking.some(({ candidate }) => !turns.isOvertaken(candidate.active, name));
     const [{ room }] = await Promise.all([
       lookFor(asking.reduce((a, b) => b.cost < a.cost ? b : a)),
-      heedsTurn && turns.readTurn(name),
+      turns?.readTurns(asking.map(({ candidate }) => candidate.active), name),
     ]);
     account.room = room;
   }
@@ -197,19 +197,24 @@ function findObstacle({ active, charges }: Candidate): Obstacle | undefined {
   return undefined;
 }
 
-async function takeFrom(
-  { counter: { store, turns }, name, charges, looks }: Account,
-): Promise<void> {
+async function takeFrom(account: Account): Promise<void> {
+  const { counter: { store, turns }, name, charges, looks } = account;
   const due = charges.filter(({ candidate }) => !candidate.obstacle && !candidate.takesLater);
   if (due.length === 0) return;
   const total = due.reduce((sum, { cost }) => sum + cost, 0);
   // A limit without a cost, and a custom store that ignores `whole`, may grant only a part.
-  let taken = await store.takeNow(name, total, turns !== undefined);
+  const taken = await store.takeNow(name, total, turns !== undefined);
   looks.clear();
+  // If another worker has taken some of the room, the rest may still suffice for some deliveries,
+  // whose grants from other counters would otherwise be wasted.
+  const left = turns && taken === 0 ? store.unusedOf(name) ?? 0 : 0;
+  const triesAgain = left > 0 && left < total;
+  let room = triesAgain ? left : taken;
   for (const charge of due) {
-    if (charge.cost <= taken) taken -= charge.cost;
+    if (charge.cost <= room) room -= charge.cost;
     else charge.candidate.obstacle = { lacking: charge };
   }
+  if (triesAgain) await takeFrom(account);
 }
 
 /**

@@ -8,6 +8,8 @@
  * 2. From that time on, the message is _overtaken_. If it still does not fit, it takes the counter's
  *    _turn_, which is a pause under a second name, in the client and in the limit's store.
  * 3. Only overtaken messages start during a turn. The turn lapses just after its message would fit.
+ * 4. Under a backlog, ordinary messages are overtaken too, and would pass a _large_ one for ever. So
+ *    a large message also pauses a third name, the _large turn_, which they wait for once.
  *
  * A turn is a lease that each try renews, so it soon ends if its message is cancelled or its worker
  * stops. Promises are kept by message id, so they outlast a requeue.
@@ -29,8 +31,11 @@ const RENEW_TURN_MS = 30_000;
 /** A turn outlasts its message's wait by this part of the period, so that the message is first. */
 const GRACE = { fraction: 0.01, minMs: 20, maxMs: 1_000 } as const;
 
-/** The promise to a message that waits for another's turn. A turn needs up to one whole period. */
+/** How long a message waits for another's turn. A turn needs up to one whole period. */
 const PERIODS_BEHIND_A_TURN = 1.25;
+
+/** The latest promise to a large message, so that it starts within two periods, turn included. */
+const MAX_PERIODS_BEFORE_LARGE_TURN = 0.75;
 
 /**
  * A cost above this part of `max` is _large_. A worker holds no more than that in ordinary messages,
@@ -49,6 +54,8 @@ interface PromisedStart {
   atMs: number;
   /** When the message first took the turn, or when `isDueForCheck` last returned true. */
   checkedAtMs?: number;
+  /** When an overtaken message stops waiting for large turns, which could follow each other. */
+  yieldsUntilMs?: number;
 }
 
 /** The turns of one limit with a cost, as one queue sees them. Times are by `Clock.elapsed`. */
@@ -67,6 +74,7 @@ export class CostTurns {
   readonly #inMean: WeakSet<ActiveDelivery> = new WeakSet();
   /** Until then, the queue receives nothing, because not even an ordinary message would fit. */
   #closedUntilMs = -Infinity;
+  #largeWaitsUntilMs = -Infinity;
   #ownTurn = { renewAtMs: -Infinity, untilMs: -Infinity };
 
   constructor(counter: Counter, windows: SlidingWindows, clock: Clock, store?: SharedLimit) {
@@ -91,6 +99,11 @@ export class CostTurns {
     return Math.max(1, Math.floor(LARGE_FRACTION * this.#counter.limit.max / this.meanCost));
   }
 
+  /** True from the refusal of a large message until a while after its next try is due. */
+  get hasLargeWaiting(): boolean {
+    return this.#clock.elapsed() < this.#largeWaitsUntilMs;
+  }
+
   /** Returns a delivery's cost, and adds it to the mean the first time. */
   weigh(active: ActiveDelivery): number {
     const cost = costOf(this.#counter, active);
@@ -108,8 +121,10 @@ export class CostTurns {
     return this.promisedAtMs(active, name) <= this.#clock.elapsed();
   }
 
+  /** Returns true if a delivery has taken the turn, or is large and takes it at its next try. */
   hasTakenTurn(active: ActiveDelivery, name: string): boolean {
-    return this.#promiseOf(active, name)?.checkedAtMs !== undefined;
+    return this.#promiseOf(active, name)?.checkedAtMs !== undefined ||
+      (this.#isLarge(active) && this.isOvertaken(active, name));
   }
 
   /** Returns true once for each renewal of a delivery's turn, so that it can check for a cancel. */
@@ -123,9 +138,15 @@ export class CostTurns {
     return true;
   }
 
-  /** Asks the store whether another worker has the turn. `turnWaitMs` then knows the answer. */
-  async readTurn(name: string): Promise<void> {
-    await this.#store!.take(turnNameOf(name), 0);
+  /** Asks the store for the turns that concern the deliveries. `turnWaitMs` then knows the answer. */
+  async readTurns(deliveries: readonly ActiveDelivery[], name: string): Promise<void> {
+    const turnNames = new Set<string>();
+    for (const active of deliveries) {
+      const isOvertaken = this.isOvertaken(active, name);
+      if (!isOvertaken) turnNames.add(turnNameOf(name));
+      else if (!this.#isLarge(active)) turnNames.add(largeTurnNameOf(name));
+    }
+    await Promise.all([...turnNames].map((turnName) => this.#store!.take(turnName, 0)));
   }
 
   /** Returns how long a delivery must wait for another message's turn, or 0. */
@@ -134,17 +155,30 @@ export class CostTurns {
     const promisedAtMs = this.promisedAtMs(active, name);
     if (promisedAtMs <= nowMs) {
       const large = this.#largeTurns.get(name);
-      return large && large.promisedAtMs < promisedAtMs ? Math.max(0, large.untilMs - nowMs) : 0;
+      const behindOlderMs = large && large.promisedAtMs < promisedAtMs ? large.untilMs - nowMs : 0;
+      if (this.#isLarge(active)) return Math.max(0, behindOlderMs);
+      const { yieldsUntilMs = Infinity } = this.#promiseOf(active, name)!;
+      const yieldsMs = Math.min(this.#pausedMs(largeTurnNameOf(name)), yieldsUntilMs - nowMs);
+      return Math.max(0, behindOlderMs, yieldsMs);
     }
-    const turnName = turnNameOf(name);
+    return this.#pausedMs(turnNameOf(name));
+  }
+
+  #pausedMs(turnName: string): number {
     const inStoreMs = this.#store?.remainingWaitMs(turnName) ?? 0;
-    return Math.max(this.#windows.pausedMs(turnName, nowMs), inStoreMs);
+    return Math.max(this.#windows.pausedMs(turnName, this.#clock.elapsed()), inStoreMs);
+  }
+
+  #isLarge(active: ActiveDelivery): boolean {
+    return costOf(this.#counter, active) > LARGE_FRACTION * this.#counter.limit.max;
   }
 
   /** Refuses a delivery because another message has the turn for `waitMs`. */
   refuseForTurn(active: ActiveDelivery, name: string, waitMs: number): Refusal {
     const patienceMs = PERIODS_BEHIND_A_TURN * this.#counter.limit.perMs;
     const promise = this.#promiseOf(active, name) ?? this.#promise(active, name, patienceMs);
+    const nowMs = this.#clock.elapsed();
+    if (promise.atMs <= nowMs) promise.yieldsUntilMs ??= nowMs + patienceMs;
     return this.#refusal(active, name, waitMs, promise);
   }
 
@@ -163,7 +197,7 @@ export class CostTurns {
   }
 
   #takeTurn(active: ActiveDelivery, name: string, waitMs: number, promise: PromisedStart): void {
-    const { max, perMs } = this.#counter.limit;
+    const { perMs } = this.#counter.limit;
     const nowMs = this.#clock.elapsed();
     const graceMs = Math.min(Math.max(GRACE.fraction * perMs, GRACE.minMs), GRACE.maxMs);
     const forMs = Math.ceil(Math.min(waitMs, TURN_LEASE_MS) + graceMs);
@@ -172,14 +206,14 @@ export class CostTurns {
     this.#ownTurn = { renewAtMs: nowMs + RENEW_TURN_MS, untilMs };
     const large = this.#largeTurns.get(name);
     const isOldest = !large || large.untilMs <= nowMs || promise.atMs <= large.promisedAtMs;
-    if (isOldest && costOf(this.#counter, active) > LARGE_FRACTION * max) {
-      this.#largeTurns.set(name, { promisedAtMs: promise.atMs, untilMs });
+    const isLarge = this.#isLarge(active);
+    if (isOldest && isLarge) this.#largeTurns.set(name, { promisedAtMs: promise.atMs, untilMs });
+    for (const turnName of [turnNameOf(name), ...isLarge ? [largeTurnNameOf(name)] : []]) {
+      // The grace covers an extension this small, so it is not worth a call.
+      if (forMs - this.#windows.pausedMs(turnName, nowMs) < graceMs / 2) continue;
+      this.#windows.pause(turnName, untilMs);
+      this.#store?.pause(turnName, forMs);
     }
-    const turnName = turnNameOf(name);
-    // The grace covers an extension this small, so it is not worth a call.
-    if (forMs - this.#windows.pausedMs(turnName, nowMs) < graceMs / 2) return;
-    this.#windows.pause(turnName, untilMs);
-    this.#store?.pause(turnName, forMs);
   }
 
   #refusal(active: ActiveDelivery, name: string, waitMs: number, promise: PromisedStart): Refusal {
@@ -193,6 +227,10 @@ export class CostTurns {
     }
     this.#store?.noteShortage(name);
     const retryMs = Math.min(waitMs, promise.atMs > nowMs ? promise.atMs - nowMs : RENEW_TURN_MS);
+    if (this.#isLarge(active)) {
+      const untilMs = Math.max(nowMs + waitMs, promise.atMs) + RENEW_TURN_MS;
+      this.#largeWaitsUntilMs = Math.max(this.#largeWaitsUntilMs, untilMs);
+    }
     const hasTurn = promise.checkedAtMs !== undefined;
     return { limit, name, waitMs, cost, shortage: { retryMs, isCostly, hasTurn } };
   }
@@ -202,7 +240,9 @@ export class CostTurns {
   }
 
   #promise(active: ActiveDelivery, name: string, afterMs: number): PromisedStart {
-    const promise = { atMs: this.#clock.elapsed() + afterMs };
+    const { perMs } = this.#counter.limit;
+    const latestMs = this.#isLarge(active) ? MAX_PERIODS_BEFORE_LARGE_TURN * perMs : Infinity;
+    const promise = { atMs: this.#clock.elapsed() + Math.min(afterMs, latestMs) };
     this.#promises.set(promiseKeyOf(active, name), promise);
     return promise;
   }
@@ -211,6 +251,10 @@ export class CostTurns {
 /** It has the form of a key's claim, but no queue has the empty name. */
 function turnNameOf(counterName: string): string {
   return `>${counterName}`;
+}
+
+function largeTurnNameOf(counterName: string): string {
+  return `>>${counterName}`;
 }
 
 function promiseKeyOf({ message }: ActiveDelivery, name: string): string {

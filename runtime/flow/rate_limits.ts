@@ -65,6 +65,8 @@ export class RateLimits {
   readonly #costCounters: (Counter & { readonly turns: CostTurns })[] = [];
   /** Set if a shared limit has a cost. */
   readonly #rounds: CostRounds | undefined;
+  /** Jobs that have a local limit's turn, and whose next run only finds out about a cancel. */
+  readonly #cancelChecks: WeakSet<ActiveDelivery> = new WeakSet();
   /** How many more runs `postponeCharges` affects, and whether those are only jobs or all messages. */
   #lateChargesRemaining = 0;
   #lateScope: "jobs" | "all" = "jobs";
@@ -92,6 +94,10 @@ export class RateLimits {
       else this.#localCounters.push({ ...counter, turns });
       if (turns) this.#costCounters.push({ ...counter, turns });
     });
+    // A cost that does not fit must be the reason for a refusal, or it would get no turn.
+    for (const counters of [this.#localCounters, this.#sharedCounters]) {
+      counters.sort((a, b) => Number(!a.turns) - Number(!b.turns));
+    }
     // Ask keyed limits first. They refuse more often, and a refusal wastes any earlier grant.
     this.#sharedCounters.sort(keyedFirst);
     // A message whose own key is full must not take the turn of a limit for all keys.
@@ -108,6 +114,11 @@ export class RateLimits {
   /** The current failure of a shared limit's store, if any. */
   get failure(): SharedLimit["failure"] {
     return this.#sharedCounters.find(({ store }) => store.failure)?.store.failure;
+  }
+
+  /** True if a message with a large cost was recently refused, and may still wait for its turn. */
+  get hasLargeWaiting(): boolean {
+    return this.#costCounters.some(({ turns }) => turns.hasLargeWaiting);
   }
 
   /** Returns true if any of the limits counts this delivery. */
@@ -150,11 +161,11 @@ export class RateLimits {
     return { left, waitMs };
   }
 
-  /** Returns how many messages the worker may hold for which it has yet to ask. */
-  receivable(): number {
+  /** Returns how many messages the worker may hold for which it has yet to ask. A batch may fill. */
+  receivable(batchSize: number): number {
     let { left } = this.allowance();
     for (const { limit, turns } of this.#costCounters) {
-      if (!limit.key) left = Math.min(left, turns.maxUnasked);
+      if (!limit.key) left = Math.min(left, Math.max(turns.maxUnasked, batchSize));
     }
     return left;
   }
@@ -164,7 +175,7 @@ export class RateLimits {
     return this.#costCounters.find((counter) => counter.limit === limit)?.turns.meanCost ?? 1;
   }
 
-  /** Returns true if other messages are, or were, held back until this delivery's cost fits. */
+  /** Returns true if other messages are held back, or are about to be, until this delivery's cost fits. */
   hasTakenTurn(active: ActiveDelivery): boolean {
     return this.#costCounters.some((counter) =>
       counter.turns.hasTakenTurn(active, counterNameFor(counter, active) ?? "")
@@ -205,9 +216,12 @@ export class RateLimits {
   ): readonly ActiveDelivery[] {
     const refused = new Set<ActiveDelivery>();
     if (this.#windows.hasPauses) this.#refusePaused(deliveries, refused, onRefused);
+    const counted = this.#costCounters.length === 0
+      ? deliveries
+      : deliveries.filter((active) => refused.has(active) || !this.#checksForCancel(active));
     for (const counter of this.#localCounters) {
       const { limit } = counter;
-      for (const [name, group] of groupByCounterName(counter, deliveries, refused)) {
+      for (const [name, group] of groupByCounterName(counter, counted, refused)) {
         if (counter.turns) {
           this.#refuseUnfitting(counter, name, group, (active, refusal) => {
             refused.add(active);
@@ -225,6 +239,21 @@ export class RateLimits {
       }
     }
     return refused.size === 0 ? deliveries : deliveries.filter((active) => !refused.has(active));
+  }
+
+  /** A job that holds up others runs as far as the user's code now and then, to notice a cancel. */
+  #checksForCancel(active: ActiveDelivery): boolean {
+    if (!active.placement.mayBeCancelled) return false;
+    const isDue = this.#localCounters.some((counter) =>
+      counter.turns?.isDueForCheck(active, counterNameFor(counter, active) ?? "")
+    );
+    if (isDue) this.#cancelChecks.add(active);
+    return this.#cancelChecks.has(active);
+  }
+
+  /** Returns true if a run was admitted only to notice a cancel, and so must stop before user code. */
+  endCancelCheck(active: ActiveDelivery): boolean {
+    return this.#cancelChecks.delete(active);
   }
 
   /** Refuses those of a name's deliveries whose cost does not fit into a local limit now. */
@@ -271,7 +300,9 @@ export class RateLimits {
       active.chargePoint = "atUserCode";
       this.#lateChargesRemaining--;
     }
-    const deliveriesToCharge = deliveries.filter(({ chargePoint }) => chargePoint === "atStart");
+    const deliveriesToCharge = deliveries.filter((active) =>
+      active.chargePoint === "atStart" && !this.#cancelChecks.has(active)
+    );
     if (this.#rounds) {
       const granted = new Set(await this.#rounds.take(deliveriesToCharge, onRefused));
       const asked = new Set(deliveriesToCharge);
@@ -329,6 +360,7 @@ export class RateLimits {
   /** Reserves starts in the local limits. `filterByLocalLimits` must have returned the deliveries in this tick. */
   reserve(deliveries: readonly ActiveDelivery[]): void {
     for (const active of this.#localCounters.length > 0 ? deliveries : []) {
+      if (this.#cancelChecks.has(active)) continue;
       const applicableLimits = this.#localCounters.flatMap((counter) => {
         const name = counterNameFor(counter, active);
         if (name === undefined) return [];
@@ -406,7 +438,7 @@ export class RateLimits {
         const name = refused.has(active) ? undefined : keyedNameFor(counter, active);
         const refusal = name === undefined ? undefined : this.#refusalByPause(counter, name);
         const cost = costOf(counter, active);
-        // An HTTP 429 stops a free message too, but a claim concerns only the quota.
+        // A pause that this worker knows of stops a free message too. A claim concerns only the quota.
         if (refusal === undefined || (cost === 0 && !refusal.isPause)) continue;
         refused.add(active);
         onRefused(active, counter.limit.cost ? { ...refusal, cost } : refusal);

@@ -54,8 +54,13 @@ export class RateClaim {
     peaks.current = Math.max(peaks.current, count * busySlots);
   }
 
-  /** @param meanRunMs How long the queue's handlers usually take, if any has ended. */
-  keptStarts(meanRunMs: number | undefined, busySlots: number): number {
+  /**
+   * Returns the number of messages for which the queue keeps room in the limit.
+   *
+   * @param meanRunMs How long the queue's handlers usually take, if any has ended.
+   * @param meanCost How much of the limit's `max` an average message takes.
+   */
+  keptStarts(meanRunMs: number | undefined, busySlots: number, meanCost: number): number {
     if (this.limit === undefined || meanRunMs === undefined) return 0;
     const { max, perMs } = this.limit;
     const { current, previous } = this.#currentPeaks();
@@ -63,7 +68,7 @@ export class RateClaim {
     const youngestRunMs = busySlots > 0 ? this.#env.clock.elapsed() - this.#lastStartAtMs : 0;
     const runMs = Math.max(meanRunMs, youngestRunMs, 1e-3);
     const usable = Math.round(Math.max(current, previous) * perMs / runMs);
-    return Math.max(0, Math.min(usable, max) - this.#countOwnStarts(0));
+    return Math.max(0, Math.min(usable, Math.floor(max / meanCost)) - this.#countOwnStarts(0));
   }
 
   /**

@@ -154,7 +154,9 @@ export class Seat {
     if (isThrottled || !(this.#mayHaveBacklog || this.#holdsMessages)) return 0;
     // A refused message makes way for its key's next, so their number overstates what can start.
     const isRefused = owner.backlog().limitWaits.size > this.#keyedLimitWaits;
-    const keptStarts = this.#rateClaim.keptStarts(owner.prefetch().meanRunMs, owner.busySlots());
+    const meanCost = owner.gate.limits?.meanCostOf(this.#rateClaim.limit) ?? 1;
+    const { meanRunMs } = owner.prefetch();
+    const keptStarts = this.#rateClaim.keptStarts(meanRunMs, owner.busySlots(), meanCost);
     return Math.max(Number(isRefused), keptStarts);
   }
 
@@ -291,6 +293,8 @@ export class Seat {
   /** True if the worker should requeue what it holds and unsubscribe, until it has room again. */
   get mustLetGo(): boolean {
     if (this.#env.clock.elapsed() - this.#heldSinceMs < MAX_HELD_MS) return false;
+    // In another worker, a large cost would have to wait for its turn from the beginning.
+    if (this.freeSlots > 0 && this.#owner.gate.limits?.hasLargeWaiting) return false;
     const isWatching = this.#owner.backlog().readyRuns === 0 && this.runsToReceive > 0;
     return !isWatching && !this.#isRecovering;
   }

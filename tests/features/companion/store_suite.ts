@@ -828,6 +828,18 @@ const CASES: Readonly<Record<string, Case>> = {
     assert.deepEqual(await store.queues(NEVER_ABORTED), []);
   },
 
+  async "rateLimits() of two stores grant a `whole` count entirely or not at all"(store, newStore) {
+    const limits = [store, newStore()].map((each) => each.rateLimits!());
+    const request = { count: 3_000, max: 10_000, perMs: 3_600_000, whole: true };
+
+    const grants = await Promise.all(
+      Array.from({ length: 6 }, (_, index) => limits[index % 2]!.take("a", request)),
+    );
+
+    assert.deepEqual(grants.map(({ taken }) => taken).filter(Boolean), [3_000, 3_000, 3_000]);
+    assert.equal((await limits[0]!.take("a", { ...request, count: 0 })).left, 1_000);
+  },
+
   async "rateLimits() keeps similar and unusual names apart"(store) {
     const limits = store.rateLimits!();
     const names = ["a", "A", "a ", "{a}", "é😀", "\ud83d", "a\0", "x".repeat(300)];

@@ -80,6 +80,25 @@ function testCommonBehaviour(testStore: StoreTest<StoreFixture>): void {
     },
   );
 
+  testStore("take() with `whole` grants all of the count or none", async ({ store }) => {
+    const take = (count: number) =>
+      store.take("a", { count, max: 10, perMs: HOUR_MS, whole: true });
+    assert.deepEqual(await take(11), { taken: 0, left: 10, waitMs: 0 });
+    assert.deepEqual(await take(7), { taken: 7, left: 3, waitMs: 0 });
+    assert.deepEqual(await take(4), { taken: 0, left: 3, waitMs: 0 });
+    assert.deepEqual(await take(0), { taken: 0, left: 3, waitMs: 0 });
+    assert.equal((await take(3)).taken, 3);
+  });
+
+  testStore("a grant is stored as one entry, whatever its count and max", async (fixture) => {
+    for (const max of [10, 90_000, 1e15]) {
+      const request = { count: max / 2, max, perMs: HOUR_MS, whole: true };
+      assert.equal((await fixture.store.take(`${max}`, request)).taken, max / 2);
+      const entries = await fixture.countEntries(`${max}`);
+      assert.deepEqual({ max, entries }, { max, entries: 1 });
+    }
+  });
+
   testStore("take() never exceeds the limit in any sliding window", async ({ store }) => {
     const max = 6;
     const perMs = 40;

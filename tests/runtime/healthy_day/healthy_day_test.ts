@@ -9,8 +9,8 @@
  * - The second asserts the exact broker and store calls of each operation.
  *
  * Both also run with `fair`, which must not move any message to its backlog. A third test counts
- * the calls that `fair` adds. They run once more with shared caps and a shared rate limit, and once
- * behind an idle queue of higher `priority`.
+ * the calls that `fair` adds. They run once more with shared caps and a shared rate limit, once
+ * behind an idle queue of higher `priority`, and once with a shared limit that has a `cost`.
  *
  * @module
  * @level unit
@@ -121,7 +121,27 @@ const CALLS_WITH_SHARED = {
   tick: { ...CALLS.tick, ...ONE_START },
 };
 
+/** Under a shared cost, a start looks at the counter and at its turn, and then takes. */
+const COSTED_START = { "rates.take": 3 };
+/** A job also looks at both before it reads its record, because it may have been cancelled. */
+const COSTED_JOB_START = { "rates.take": 2 + 3 };
+
+const CALLS_WITH_COSTS = {
+  message: { ...CALLS.message, ...COSTED_START },
+  duplicate: { ...CALLS.duplicate, ...COSTED_START },
+  longJob: { ...CALLS.longJob, ...COSTED_START },
+  waitingDuplicate: { ...CALLS.waitingDuplicate, "rates.take": 2 * 3 },
+  debounce: { ...CALLS.debounce, ...COSTED_START },
+  job: { ...CALLS.job, ...COSTED_JOB_START },
+  followedJob: { ...CALLS.followedJob, ...COSTED_JOB_START },
+  restartedJob: { ...CALLS.restartedJob, ...COSTED_JOB_START },
+  erasedJob: CALLS.erasedJob,
+  retriedJob: { ...CALLS.retriedJob, ...COSTED_JOB_START },
+  tick: { ...CALLS.tick, ...COSTED_START },
+};
+
 const CALLS_BY_VARIANT = {
+  costs: CALLS_WITH_COSTS,
   plain: CALLS,
   fair: CALLS_WITH_FAIR,
   shared: CALLS_WITH_SHARED,
@@ -142,7 +162,8 @@ const SETUPS = Object.entries(BROKERS).flatMap(([name, traits]): Setup[] => {
   const fair = { name: `${name}, fair`, traits, variant: "fair" } as const;
   const shared = { name: `${name}, shared limits`, traits, variant: "shared" } as const;
   const priority = { name: `${name}, priority`, traits, variant: "priority" } as const;
-  return name === "Kafka" ? [plain, shared, priority] : [plain, fair, shared, priority];
+  const costs = { name: `${name}, costs`, traits, variant: "costs" } as const;
+  return [plain, ...name === "Kafka" ? [] : [fair], shared, priority, costs];
 });
 
 async function withService(

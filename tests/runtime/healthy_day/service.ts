@@ -36,13 +36,17 @@ export const JOB = "urn:babel:shop:job";
 export const SECOND = 1_000;
 export const MINUTE = 60_000;
 
-export type Variant = "plain" | "fair" | "shared" | "priority";
+export type Variant = "plain" | "fair" | "shared" | "priority" | "costs";
 
 /** The options that limit the workers. The service's load reaches none of these limits. */
 const LIMITS: Record<Variant, BabelQueueOptions> = {
   plain: { concurrency: 10 },
   priority: { concurrency: 10 },
   fair: { concurrency: { max: 10, key: ({ data }) => data.owner, fair: true } },
+  costs: {
+    concurrency: 10,
+    rateLimit: { max: 100_000, perMs: SECOND, shared: true, cost: () => 100 },
+  },
   shared: {
     concurrency: {
       max: 10,

@@ -1,0 +1,27 @@
+/**
+ * Checks the guarantees of `rateLimit.cost` in seeded fleets, which `cost_model.ts` describes:
+ *
+ * - No window exceeds a quota, and a backlog of cheap messages uses at least 90 % of it.
+ * - A costly message starts within two periods of reaching a worker, and cheap ones then go on.
+ * - Every message runs once.
+ *
+ * @module
+ * @level unit
+ */
+
+import assert from "node:assert/strict";
+import { test } from "../../fixtures/harness.ts";
+import { drawScenario, runScenario } from "./cost_model.ts";
+
+/** Together, these have every kind of sharing, order and handler. */
+const SEEDS = [1, 3, 4, 10, 17, 18, 34, 43, 55];
+
+for (const seed of SEEDS) {
+  const scenario = drawScenario(seed);
+  const { workers, sharing, order, handler } = scenario;
+  const fleet = `${workers} workers, ${sharing} limits, ${order} order, ${handler} handler`;
+  test(`seed ${seed} (${fleet}) keeps the guarantees of a cost`, async () => {
+    const { violations } = await runScenario(scenario);
+    assert.deepEqual({ ...scenario, violations }, { ...scenario, violations: [] });
+  });
+}

@@ -126,7 +126,7 @@ test("SlidingWindows.hold() counts a start even if a larger limit with the same 
   const windows = new SlidingWindows();
   const item = {};
   const larger = { count: 5, max: 10, perMs: LIMIT.perMs };
-  windows.reserve(item, [{ name: "partner", ...LIMIT }]);
+  windows.reserve(item, [{ name: "partner", ...LIMIT, cost: 1 }]);
   const countStartAt = windows.hold(item);
   windows.take("partner", larger, 10);
   countStartAt(50);

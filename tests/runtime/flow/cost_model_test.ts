@@ -13,8 +13,8 @@ import assert from "node:assert/strict";
 import { test } from "../../fixtures/harness.ts";
 import { drawScenario, runScenario } from "./cost_model.ts";
 
-/** Together, these have every kind of sharing, order and handler. */
-const SEEDS = [1, 3, 4, 10, 17, 18, 34, 43, 55];
+/** Together, these have every kind of sharing, order and handler, and seed 9 has an hourly quota. */
+const SEEDS = [1, 3, 4, 9, 10, 17, 18, 34, 43, 55];
 
 for (const seed of SEEDS) {
   const scenario = drawScenario(seed);

@@ -51,7 +51,10 @@ function mustYieldMessages({ env, receivers, manager, seat }: WorkerParts): bool
  */
 function checkExcessPrefetch({ env, gate, manager, seat }: WorkerParts, nowMs: number): number {
   const { prefetch, backlog, waitingCount: waiting, window } = manager;
-  const { awaitingSlot } = backlog;
+  // Deliveries that wait for their cost are `ready` together at each try, but do not lack a slot.
+  const awaitingSlot = backlog.awaitingSlot.filter((active) =>
+    active.placement.limitCosts === undefined || !backlog.limitWaits.wasRefused(active)
+  );
   const isShortOfSlots = awaitingSlot.length > window.maxAwaitingSlot && gate.mayStart &&
     !backlog.permits?.isTotalFull && !seat?.isHeldBack;
   const hasExcess = isShortOfSlots &&

@@ -267,13 +267,14 @@ export class HandlerSlots implements BatchOwner, RunOwner {
    * @returns A promise if a store must be asked. It rejects with `LimitedError` if that refuses.
    */
   chargeRateLimits(active: ActiveDelivery, point: ChargePoint): Promise<void> | undefined {
+    const { limits } = this.#parts.gate;
+    if (limits?.endCancelCheck(active)) return Promise.reject(new LimitedError(0));
     const duePoint = active.chargePoint;
     const run = active.run!;
     // The backlog reads this flag and `reachedHandler` to choose when a rerun is charged.
     run.reachedUserCode = true;
     const isDueLater = duePoint === "atHandler" && point !== duePoint;
     if (isDueLater) return undefined;
-    const { limits } = this.#parts.gate;
     // Resetting the point to "atStart" records that no charge is postponed any more. `limits.takeFromSharedLimits`
     // requires that, and it keeps a second call of this method from charging the store again.
     active.chargePoint = "atStart";

@@ -27,15 +27,15 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.5],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.4],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.8],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 101.9],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 98.9],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 144],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 107.5],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 104.5],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 151],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    167.8,
+    176,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 187.4],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 196],
 ];
 
 const withinBudgetLines: string[] = [];

@@ -94,6 +94,8 @@ export class Link implements CompanionLink {
   readonly lateSchedules: CompanionLink["lateSchedules"];
   readonly rateLimits: CompanionLink["rateLimits"];
   readonly leavesProcess: boolean;
+  /** Set if the store can append messages to the broker's queues. */
+  readonly sender: CompanionStore["~sender"];
   readonly environment: DeploymentChecks;
   readonly scheduler: Scheduler;
   /** Batches the store calls of many schedules. */
@@ -134,6 +136,7 @@ export class Link implements CompanionLink {
     const names = new Names(host.transport);
     this.names = names;
     this.environment = new DeploymentChecks(store, host, names.scope);
+    this.sender = store["~sender"];
     this.isAtEdge = store.isAtEdge === true;
     this.leavesProcess = store.name !== "memory";
     const calls = new StoreCalls(store, host, () => {

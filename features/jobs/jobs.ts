@@ -606,7 +606,7 @@ export class Jobs {
 
   #getOrCreateServices(link: object): Services {
     if (this.#services !== undefined) return this.#services;
-    const records = new Records(link as Link);
+    const records = new Records(link as Link, true);
     const publisher = new JobPublisher(this.#client, records);
     const parts = new PartBuilder(this.#client, records);
     const groupPublisher = new GroupPublisher(this.#client, records, parts);

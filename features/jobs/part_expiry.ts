@@ -9,25 +9,39 @@
  * @module
  */
 
+import { CallBatcher } from "../companion/store/call_line.ts";
+import type { TimerVersion } from "../companion/store/store.ts";
 import { type Groups, type Part, partIdsIn } from "./groups.ts";
 import { DEFAULT_KEEP_MS, isFinal, type JobRecord, type Retention } from "./record_format.ts";
 import type { Edit, Records } from "./record_store.ts";
 import { Sealed } from "./sealed.ts";
 
-/** Maximum number of records whose due time is changed per store call. */
-const EXPIRY_BATCH_SIZE = 500;
-/** A batch is also full at this size, because Redis copies each record to compare its version. */
-const EXPIRY_BATCH_BYTES = 4_194_304;
+/** The parts of several parents share a call if they expire within the same span of this length. */
+const SHARED_EXPIRY_MS = 10_000;
+
+/** A record's entry, and its new due time. */
+interface Postponement {
+  readonly ref: TimerVersion;
+  readonly expiresAtMs: number;
+}
 
 export class PartExpiry {
   readonly #records: Records;
   readonly #groups: Groups;
   readonly #retention: Retention;
+  readonly #postponements: CallBatcher<Postponement, undefined>;
 
   constructor(records: Records, groups: Groups, retention: Retention) {
     this.#records = records;
     this.#groups = groups;
     this.#retention = retention;
+    this.#postponements = new CallBatcher<Postponement, undefined>(
+      records.link.calls,
+      records.clock,
+      {
+        call: (batch) => this.#postpone(batch),
+      },
+    );
   }
 
   /**
@@ -117,24 +131,28 @@ export class PartExpiry {
       }
     }
     await Promise.all(rewrites);
-    while (shortenedParts.length > 0) {
-      const batch = takeBatch(shortenedParts).map(({ id, version }) => records.refOf(id, version!));
-      await records.call(
+    await Promise.all(shortenedParts.map(({ id, version, storedBytes = 0 }) => {
+      const ref = records.refOf(id, version!);
+      // Redis copies each record to compare its version, so its size counts.
+      const ticket = { id: ref.id, bytes: storedBytes, caller: batchKey };
+      return this.#postponements.submit({ ref, expiresAtMs }, ticket);
+    }));
+  }
+
+  async #postpone(batch: readonly Postponement[]): Promise<[]> {
+    const spans = Map.groupBy(
+      batch,
+      ({ expiresAtMs }) => Math.floor(expiresAtMs / SHARED_EXPIRY_MS),
+    );
+    for (const span of spans.values()) {
+      const latestMs = Math.max(...span.map(({ expiresAtMs }) => expiresAtMs));
+      await this.#records.call(
         "store jobs",
-        (store, signal) => store.postpone(batch, expiresAtMs, signal),
+        (store, signal) => store.postpone(span.map(({ ref }) => ref), latestMs, signal),
       );
     }
+    return [];
   }
-}
-
-/** Removes the parts for one store call from the start of a list, and returns them. */
-function takeBatch(parts: Part[]): Part[] {
-  const maxCount = Math.min(parts.length, EXPIRY_BATCH_SIZE);
-  let count = 0;
-  for (let bytes = 0; count < maxCount && bytes < EXPIRY_BATCH_BYTES; count++) {
-    bytes += parts[count]!.storedBytes ?? 0;
-  }
-  return parts.splice(0, count);
 }
 
 /** Returns false if the parent has expired, or its id has been restarted. */

@@ -8,14 +8,16 @@
  * sends the message itself, that timer is a _fallback_ in case the publisher dies. It is due after
  * the send has timed out, and is removed when the broker confirms.
  *
- * After its record is stored, a message takes one of four routes:
+ * A message takes one of five routes:
  *
- * 1. `plain`: the id is generated. It is an ordinary publish, without a timer.
- * 2. `ordered`: the id is given and unused, and the message has a key and no delay. It is an
+ * 1. `withRecord`: the companion is on the broker's own server, and the job can start now. The write
+ *    of the record also queues the message, so there is no timer. See `sending_writes.ts`.
+ * 2. `plain`: the id is generated. It is an ordinary publish, without a timer.
+ * 3. `ordered`: the id is given and unused, and the message has a key and no delay. It is an
  *    ordinary publish with a fallback. As with `plain`, a failure of the broker reaches the caller.
- * 3. `direct`: as `ordered`, but with no order to keep. `DirectSends` sends the message, and leaves
+ * 4. `direct`: as `ordered`, but with no order to keep. `DirectSends` sends the message, and leaves
  *    it to the fallback if the broker fails, so the publish still succeeds.
- * 4. `timer`: only the timer delivers the message. This covers all other given ids: the job is
+ * 5. `timer`: only the timer delivers the message. This covers all other given ids: the job is
  *    delayed, the id was used before, or the broker is known to be down.
  *
  * A relay starts the job of an outbox row like one with a given id; see `outbox_rows.ts`.
@@ -26,8 +28,10 @@
 
 import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
 import { withTimeout } from "../../internal/util/timeouts.ts";
+import { outsideTrace } from "../../internal/util/trace_context.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
-import type { StoredTimer } from "../companion/store/store.ts";
+import type { SentMessage, StoredTimer } from "../companion/store/store.ts";
+import { isUncertain } from "../companion/store/store_calls.ts";
 import { eraseReplacedParts } from "./erasing.ts";
 import { DirectSends } from "./direct_sends.ts";
 import {
@@ -46,6 +50,7 @@ import { isSpent, type JobRow, withSpentRow } from "./outbox_rows.ts";
 import { PendingSend } from "./pending_send.ts";
 import { holdsId, type JobRecord } from "./record_format.ts";
 import type { Records, VersionedRecord, Write } from "./record_store.ts";
+import { sendOrRepeat } from "./sending_writes.ts";
 import type { JobPublishOptions } from "./types.ts";
 
 /** The time between the timeout of a send and the due time of its fallback. */
@@ -54,7 +59,7 @@ const FALLBACK_MARGIN_MS = 15_000;
 const CONNECTION_POLL_MS = 250;
 const DEFAULT_TIMEOUT_MS = 30_000;
 
-type Route = "plain" | "ordered" | "direct" | "timer";
+type Route = "withRecord" | "plain" | "ordered" | "direct" | "timer";
 
 /** How one job is to be started. */
 interface Start {
@@ -68,10 +73,12 @@ interface Start {
   readonly batchKey?: object;
 }
 
-/** A job whose record is stored, but whose message is not sent yet. */
-interface StoredJob {
+/** A job whose record is stored, and what is left to do for its message. */
+type StoredJob = { readonly route: "withRecord" } | UnsentJob;
+
+interface UnsentJob {
+  readonly route: Exclude<Route, "withRecord">;
   readonly prepared: PreparedMessage;
-  readonly route: Route;
   readonly job: VersionedRecord;
   readonly timers: readonly StoredTimer[];
   /** The record of an earlier job with the same id. */
@@ -82,6 +89,7 @@ export class JobPublisher {
   readonly #client: ClientInternals;
   readonly #records: Records;
   readonly #directSends: DirectSends;
+  #hasOpenedTransport = false;
 
   constructor(client: ClientInternals, records: Records) {
     this.#client = client;
@@ -100,8 +108,8 @@ export class JobPublisher {
     const start = { restart, signal, timeoutMs, hasGivenId: messageId !== undefined };
     const pendingSend = new PendingSend(this.#directSends);
     // `publishInto` calls this with the encoded message. The result is "send" to publish it as
-    // usual, "unsent" if the job already exists, or undefined if a timer or `DirectSends` has taken
-    // over the delivery.
+    // usual, "unsent" if the job already exists, or undefined if the message is sent, or a timer or
+    // `DirectSends` has taken over the delivery.
     const storeJob = async (encoded: PreparedMessage): Promise<void | "unsent" | "send"> => {
       // Once a timer is stored, the job runs even if this call is aborted.
       if (signal?.aborted) {
@@ -110,6 +118,7 @@ export class JobPublisher {
       }
       const stored = await this.#store(encoded, start);
       if (stored === undefined) return "unsent";
+      if (stored.route === "withRecord") return;
       const { route, job, timers } = stored;
       if (route === "timer" || route === "direct") return await this.#handOver(stored, timeoutMs);
       pendingSend.begin(this.#records.refOf(encoded.id, job.version!), timers);
@@ -134,7 +143,9 @@ export class JobPublisher {
     const start = { restart: row.restart, timeoutMs, hasGivenId: true, row, batchKey };
     // The message has no key, so it never takes the route `ordered`.
     const stored = await this.#store(message, start);
-    if (stored !== undefined) await this.#handOver(stored, timeoutMs);
+    if (stored !== undefined && stored.route !== "withRecord") {
+      await this.#handOver(stored, timeoutMs);
+    }
   }
 
   /** Returns true if the broker was reachable before, and is not now. */
@@ -144,27 +155,76 @@ export class JobPublisher {
 
   /** Stores a job's record, and its timer if it has one. Returns undefined if no job is started. */
   async #store(encoded: PreparedMessage, start: Start): Promise<StoredJob | undefined> {
-    const { restart, timeoutMs, signal, hasGivenId, row, batchKey } = start;
+    const { restart, timeoutMs, signal, row, batchKey } = start;
     const records = this.#records;
     const prepared = withMessageVersion(records, encoded, restart);
     const { id } = prepared;
     // The first try assumes an unused id, which saves a read. A conflict reads and tries again.
     for (let existingJob: VersionedRecord = {};; existingJob = await records.read(id, batchKey)) {
       if (row !== undefined && isSpent(row, existingJob)) return undefined;
+      // A write whose answer was lost has started this very message, which may even be done.
+      const { messageVersion } = existingJob.record ?? {};
+      if (messageVersion !== undefined && messageVersion === prepared.messageVersion) {
+        return undefined;
+      }
       if (!shouldStart(prepared, existingJob.record, records.now(), restart)) {
         if (!this.#mayStillBeUndone(prepared, existingJob.record!, timeoutMs)) return undefined;
         await this.#awaitConnection(id, timeoutMs, signal);
         continue;
       }
-      const route = hasGivenId ? this.#routeForGivenId(prepared, existingJob, restart) : "plain";
-      const write = this.#buildWrite(prepared, existingJob, route, start);
-      const job = await records.replace(id, existingJob, write, batchKey).catch((error) => {
-        // A generated id has no timer, so the job cannot run even if the write did succeed.
-        throw hasGivenId ? toPublishError(error, records) : error;
-      });
-      if (job === undefined) continue;
-      return { prepared, route, job, timers: write.timers, replaced: existingJob.record };
+      const route = this.#chooseRoute(prepared, existingJob, start);
+      const stored = route === "withRecord"
+        ? await this.#storeAndSend(prepared, existingJob, start)
+        : await this.#storeUnsent(prepared, existingJob, route, start);
+      if (stored !== undefined) return stored;
     }
+  }
+
+  /** Writes the record of a job whose message is sent afterwards. Returns undefined for a conflict. */
+  async #storeUnsent(
+    prepared: PreparedMessage,
+    existingJob: VersionedRecord,
+    route: UnsentJob["route"],
+    start: Start,
+  ): Promise<UnsentJob | undefined> {
+    const records = this.#records;
+    const write = this.#buildWrite(prepared, existingJob, route, start);
+    const job = await records.replace(prepared.id, existingJob, write, start.batchKey).catch(
+      (error) => {
+        // A generated id has no timer, so the job cannot run even if the write did succeed.
+        throw start.hasGivenId ? toPublishError(error, records) : error;
+      },
+    );
+    return job && { prepared, route, job, timers: write.timers, replaced: existingJob.record };
+  }
+
+  /** Takes the route `withRecord`. Returns undefined if the caller must read and decide again. */
+  async #storeAndSend(
+    prepared: PreparedMessage,
+    existingJob: VersionedRecord,
+    start: Start,
+  ): Promise<StoredJob | undefined> {
+    const records = this.#records;
+    const { hasGivenId, signal, batchKey } = start;
+    this.#openTransportOnce();
+    const { record } = this.#buildWrite(prepared, existingJob, "withRecord", start);
+    const send = records.prepareSend(prepared.id, existingJob, record, toSent(prepared), batchKey);
+    const result = await sendOrRepeat(send, records.clock, signal).catch((error) => {
+      // A caller with its own id repeats the publish. Any other must know that the job may run.
+      if (hasGivenId || !isUncertain(error)) throw error;
+      throw new PublishUncertainError(error.message, { cause: error });
+    });
+    // Only an earlier try of this write can have taken a generated id.
+    const isSent = result === true || (result === false && !hasGivenId);
+    return isSent ? { route: "withRecord" } : undefined;
+  }
+
+  /** The transport reports on its settings when it opens, and `checkBrokerDown` needs it open. */
+  #openTransportOnce(): void {
+    if (this.#hasOpenedTransport) return;
+    this.#hasOpenedTransport = true;
+    const { host } = this.#records.link;
+    outsideTrace(() => host.connect(host.closing)).catch(() => this.#hasOpenedTransport = false);
   }
 
   #buildWrite(
@@ -176,7 +236,7 @@ export class JobPublisher {
     const records = this.#records;
     const dueAtMs = computeDueTime(records, prepared);
     const timerDueAtMs = route === "timer" ? dueAtMs : dueAtMs + timeoutMs + FALLBACK_MARGIN_MS;
-    const timers = route === "plain"
+    const timers = route === "plain" || route === "withRecord"
       ? []
       : [buildTimer(records, prepared, timerDueAtMs, existingJob)];
     const inherited = inheritedFields(existingJob, prepared);
@@ -190,7 +250,7 @@ export class JobPublisher {
 
   /** Completes the route `timer` or `direct`. The job is stored, so this never rejects. */
   async #handOver(
-    { prepared, route, job, timers, replaced }: StoredJob,
+    { prepared, route, job, timers, replaced }: UnsentJob,
     timeoutMs: number,
   ): Promise<void> {
     if (route === "timer") return await eraseReplacedParts(this.#records, replaced).catch(() => {});
@@ -234,19 +294,24 @@ export class JobPublisher {
     }
   }
 
-  #routeForGivenId(
-    { delayMs, key }: PreparedMessage,
-    existingJob: VersionedRecord,
-    restart: Restart,
-  ): Route {
+  #chooseRoute(prepared: PreparedMessage, existingJob: VersionedRecord, start: Start): Route {
     const { record, version } = existingJob;
+    const { delayMs, key } = prepared;
     const isIdUsed = record ? holdsId(record, this.#records.now()) : version !== undefined;
+    const isBrokerDown = this.#directSends.checkBrokerDown();
+    // A store call ignores the caller's signal and timeout, which matter while the broker is down.
+    const mayStartNow = !delayMs && !isIdUsed && !isBrokerDown;
+    if (mayStartNow && this.#records.sending?.accepts(toSent(prepared))) return "withRecord";
+    if (!start.hasGivenId) return "plain";
     if (delayMs || isIdUsed) return "timer";
     // Workers send timers concurrently, so a timer would not keep the order of a key. But
     // `restart: "finished"` promises no order, and cannot use an ordinary publish, which would send
     // the original body without the field that `withMessageVersion` has added.
-    if (key != null && restart !== "finished") return "ordered";
-    const isBrokerDown = this.#directSends.checkBrokerDown();
+    if (key != null && start.restart !== "finished") return "ordered";
     return isBrokerDown ? "timer" : "direct";
   }
+}
+
+function toSent(prepared: PreparedMessage): SentMessage {
+  return { queue: prepared.queue, message: prepared };
 }

@@ -24,7 +24,12 @@ import type { CallKind } from "../companion/store/call_kinds.ts";
 import { CallBatcher } from "../companion/store/call_line.ts";
 import { findInPieces } from "../companion/store/find_pieces.ts";
 import type { Link } from "../companion/link.ts";
-import type { CompanionStore, StoredTimer, TimerSwap } from "../companion/store/store.ts";
+import type {
+  CompanionStore,
+  SentMessage,
+  StoredTimer,
+  TimerSwap,
+} from "../companion/store/store.ts";
 import { CALL_TIMEOUT_MS } from "../companion/store/store_calls.ts";
 import {
   decodeRecord,
@@ -34,9 +39,13 @@ import {
   recordIdOf,
   withoutHandlerData,
 } from "./record_format.ts";
+import { REFUSED, SendingWrites, type SendResult } from "./sending_writes.ts";
 
 /** The interval at which running jobs store progress, and at which records are polled. */
 const POLL_INTERVAL_MS = 250;
+
+/** A split with more entries than this shares no call. */
+const MAX_SHARED_ENTRIES = 100;
 
 /** The minimum time between two sweeps for expired records. */
 const SWEEP_INTERVAL_MS = 60_000;
@@ -85,6 +94,8 @@ export class Records {
    * follows a store that has moved away, but not an event loop that was busy.
    */
   roundTripMs = 0;
+  /** Unset for a tool, which sends its timers itself so that it can report the outcome. */
+  readonly sending: SendingWrites | undefined;
   readonly #recordQueue: string;
   readonly #readBatcher: CallBatcher<string, StoredEntry | undefined>;
   readonly #swapBatcher: CallBatcher<TimerSwap, boolean>;
@@ -98,8 +109,10 @@ export class Records {
    */
   #sweepSize = MAX_SWEEP_RECORDS;
 
-  constructor(link: Link) {
+  /** @param sendsDueTimers True to send a write's due timers with it, if the store can. */
+  constructor(link: Link, sendsDueTimers: boolean = false) {
     this.link = link;
+    this.sending = sendsDueTimers && link.sender ? new SendingWrites(link) : undefined;
     const { calls, host: { clock }, names } = link;
     this.clock = clock;
     this.#recordQueue = names.jobs;
@@ -218,19 +231,49 @@ export class Records {
     // A small write over a large record, as in an erasure, is much work for the store too.
     const bytes = Math.max(writtenBytes, current.storedBytes ?? 0);
     const ticket = { id: swap.timers[0]!.id, bytes, caller: batchKey, evenIfFull };
+    const sendingSwap = this.sending?.withDueMessages(swap, this.now());
+    const wasSent = sendingSwap ? await this.sending!.write(sendingSwap, ticket) : REFUSED;
+    if (wasSent !== REFUSED) return wasSent ? this.#announce(sendingSwap!, write) : undefined;
     return await this.#swapBatcher.submit(swap, ticket) ? this.#announce(swap, write) : undefined;
   }
 
   /**
-   * Like `replace`, for a write with thousands of entries. It has a call of its own, so that it
-   * neither delays nor fails other writes, and gets a millisecond more for each entry.
+   * Prepares to store a record together with a message that `sending` accepts. The returned function
+   * makes that write, and can repeat it without sending the message twice.
+   */
+  prepareSend(
+    id: string,
+    current: VersionedRecord,
+    record: JobRecord,
+    message: SentMessage,
+    batchKey?: object,
+  ): () => Promise<SendResult> {
+    const swap = { ...this.#toSwap(id, current, { record }), messages: [message] };
+    const [entry] = swap.timers;
+    const bytes = entry!.data.length + message.message.body.length;
+    return async () => {
+      const result = await this.sending!.write(swap, { id: entry!.id, bytes, caller: batchKey });
+      if (result === true) this.#announce(swap, { record });
+      return result;
+    };
+  }
+
+  /**
+   * Like `replace`, for a write that may have thousands of entries. Unless it is small and can be
+   * sent, it has a call of its own, so that it neither delays nor fails other writes. That call gets
+   * a millisecond more for each entry.
    */
   async replaceAlone(
     id: string,
     current: VersionedRecord,
     write: Write,
   ): Promise<VersionedRecord | undefined> {
+    const isSmall = (write.timers?.length ?? 0) <= MAX_SHARED_ENTRIES;
+    if (isSmall && this.sending) return await this.replace(id, current, write);
     const swap = this.#toSwap(id, current, write);
+    const sendingSwap = this.sending?.withDueMessages(swap, this.now());
+    const wasSent = sendingSwap ? await this.sending!.write(sendingSwap) : REFUSED;
+    if (wasSent !== REFUSED) return wasSent ? this.#announce(sendingSwap!, write) : undefined;
     const [isSwapped] = await this.call(
       "store jobs",
       (store, signal) => store.swap([swap], signal),
@@ -257,11 +300,11 @@ export class Records {
   }
 
   /** Tells this process about a stored write, and returns the record with its new version. */
-  #announce(swap: TimerSwap, { record, timers = [] }: Write): VersionedRecord {
+  #announce(swap: TimerSwap, { record }: Write): VersionedRecord {
     const { releaser, jobs } = this.link;
     const { id, version } = swap.timers[0]!;
     // The releaser is the loop that sends due timers to the broker. It may have to wake early.
-    for (const timer of timers) releaser.stored(timer);
+    for (const timer of swap.timers.slice(1)) releaser.stored(timer);
     for (const listener of jobs.listeners.get(id) ?? []) listener();
     // An edge function that only publishes is short-lived, so it leaves the sweep to workers.
     if (this.runsJobs || !this.link.isAtEdge) this.sweep();

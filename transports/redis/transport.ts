@@ -42,6 +42,7 @@ import { QueueListCache } from "./admin/kept_lists.ts";
 import { type RedisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { type LayoutMove, moveMessages, requeueDue } from "./admin/other_layout.ts";
 import { ownCompanion } from "./companion/companion.ts";
+import { ownQueuesOf } from "./companion/own_queues.ts";
 import { companionSupport } from "./policy.ts";
 import { refuseUrlParts } from "./connecting/url_parts.ts";
 import { createPublisher } from "./publisher.ts";
@@ -165,6 +166,10 @@ export function redis(
     return queueLayout;
   });
   const getPollBackoff = memoizePerQueue(() => new PollBackOff());
+  // On a cluster, the companion's keys and a queue's are in different slots.
+  const ownQueues = isCluster
+    ? undefined
+    : ownQueuesOf((publish): boolean => publish === ownPublish, layoutOf);
   const driver: Driver<OpenState, Lease> = {
     name: "redis",
     title: "Redis",
@@ -180,7 +185,7 @@ export function redis(
         const { timer: _timer, ...published } = message as Outgoing;
         refuseBinaryWithHeaders(queue, published);
       },
-      ownCompanion: () => Promise.resolve(config).then(ownCompanion),
+      ownCompanion: () => Promise.resolve().then(() => ownCompanion(config, ownQueues)),
     },
     async open(context, signals) {
       randomBytes = (length) => context.bytes(length);
@@ -238,7 +243,7 @@ export function redis(
     close: ({ connection }) => connection.close(),
   };
   // The callback adds Redis's own members. `requireOpen` returns the state of the open transport.
-  return defineTransport(driver, (requireOpen) => ({
+  const transport = defineTransport(driver, (requireOpen) => ({
     // `peek` reads each message state separately, so it can miss a message that changes state.
     forLooks: { peekReadsInTurn: true as const },
     forTools: toolSupport(config, () => requireOpen("inspect the server")),
@@ -260,6 +265,8 @@ export function redis(
       );
     },
   })) as RedisTransport;
+  const ownPublish = transport.publish;
+  return transport;
 }
 
 /** The state that the driver keeps while the transport is open. */

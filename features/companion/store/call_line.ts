@@ -4,8 +4,8 @@
  * A store may choose its server from the caller's async context, as a pool that routes by tenant
  * does. So requests can share a call only if they are known to reach the same server:
  *
- * 1. If the store names its server (`place`), requests join the _lane_ of that server. A lane makes
- *    one batched call at a time, so that no request times out while it waits behind other calls.
+ * 1. If the store names its server (`place`), requests join the _lane_ of that server. By default a lane
+ *    makes one batched call at a time, so that no request times out while it waits behind others.
  * 2. Otherwise, requests with the same `caller` object share a lane.
  * 3. Any other request is a call of its own, made in its caller's async context.
  *
@@ -25,6 +25,8 @@ import { afterOtherCall, type StoreCalls } from "./store_calls.ts";
 /** The limits of one batch. A request that is larger than `MAX_BATCH_BYTES` is sent alone. */
 const MAX_BATCH_SIZE = 500;
 const MAX_BATCH_BYTES = 1_048_576;
+/** A lane with several calls in flight divides its requests, but into no smaller batches. */
+const MIN_SHARE_SIZE = 16;
 /** The size of the semaphore. More calls would time out while waiting for a pool's connection. */
 const MAX_CONCURRENT_CALLS = 10;
 /** A store that takes this long to fail is unresponsive: each further call would wait as long. */
@@ -45,12 +47,22 @@ interface Pending<Request, Answer> extends PromiseWithResolvers<Answer>, Ticket 
   readonly request: Request;
 }
 
+interface Lane<Request, Answer> {
+  readonly unsent: Set<Pending<Request, Answer>>;
+  /** The number of loops that send the lane's batches. */
+  loopCount: number;
+  /** True while a new loop waits for the requests of the current tick. */
+  isCollecting: boolean;
+}
+
 /** Tells a `CallBatcher` how to send a batch. */
 export interface CallBatcherOptions<Request, Answer> {
   /** Sends a batch and returns its answers in order. `evenIfFull` is set if all tickets set it. */
   call(requests: Request[], evenIfFull: boolean): Promise<readonly Answer[]>;
   /** If true, no call contains the same id twice. */
   readonly isDistinct?: boolean;
+  /** The number of calls that a lane may have in flight. Above 1, it keeps no order. */
+  readonly maxInFlight?: number;
   /** Extracts the store's error from an answer, if `call` returns errors instead of rejecting. */
   errorIn?(answer: Answer): Error | undefined;
 }
@@ -61,7 +73,7 @@ export class CallBatcher<Request, Answer> {
   readonly #clock: Clock;
   readonly #options: CallBatcherOptions<Request, Answer>;
   /** The unsent requests, by `place` or else by `caller`. An empty, idle lane is deleted. */
-  readonly #lanes: Map<object, Set<Pending<Request, Answer>>> = new Map();
+  readonly #lanes: Map<object, Lane<Request, Answer>> = new Map();
   /** For each id, the last pending request that is in no lane. These promises never reject. */
   readonly #lastById: Map<string, Promise<unknown>> = new Map();
   /** The calls that wait for the semaphore, oldest first. */
@@ -83,26 +95,36 @@ export class CallBatcher<Request, Answer> {
     const laneKey = place ?? ticket.caller;
     if (laneKey === undefined) return this.#sendAlone(request, ticket);
     const queued = { ...Promise.withResolvers<Answer>(), ...ticket, request };
-    const lane = this.#lanes.get(laneKey);
-    // The first request of a lane creates the lane, and starts the loop that sends its batches.
-    if (lane === undefined) {
-      this.#lanes.set(laneKey, new Set([queued]));
-      void this.#drainLane(laneKey, place !== undefined);
-    } else {
-      lane.add(queued);
-    }
+    const lane = this.#lanes.get(laneKey) ??
+      { unsent: new Set(), loopCount: 0, isCollecting: false };
+    this.#lanes.set(laneKey, lane);
+    lane.unsent.add(queued);
+    this.#addLoopIfAllowed(laneKey, lane, place !== undefined);
     return queued.promise;
   }
 
-  async #drainLane(laneKey: object, isServerKnown: boolean): Promise<void> {
-    const lane = this.#lanes.get(laneKey)!;
+  #addLoopIfAllowed(laneKey: object, lane: Lane<Request, Answer>, isServerKnown: boolean): void {
+    if (lane.isCollecting || lane.loopCount >= (this.#options.maxInFlight ?? 1)) return;
+    void this.#drainLane(laneKey, lane, isServerKnown);
+  }
+
+  async #drainLane(
+    laneKey: object,
+    lane: Lane<Request, Answer>,
+    isServerKnown: boolean,
+  ): Promise<void> {
+    const { unsent } = lane;
+    lane.loopCount++;
+    lane.isCollecting = true;
     // Wait for one microtask, so that requests made in the same synchronous run join the batch.
     await undefined;
+    lane.isCollecting = false;
     // A full store refuses any call that contains a new timer. The `evenIfFull` requests of such a
     // call are then retried without the others.
     const retries: Pending<Request, Answer>[] = [];
-    while (lane.size > 0 || retries.length > 0) {
+    while (unsent.size > 0 || retries.length > 0) {
       const batch = retries.length > 0 ? retries.splice(0) : this.#takeBatch(lane);
+      if (unsent.size > 0) this.#addLoopIfAllowed(laneKey, lane, isServerKnown);
       const requests = batch.map(({ request }) => request);
       const evenIfFull = batch.every((queued) => queued.evenIfFull);
       const shouldRetry = (ticket: Ticket, error: unknown): boolean =>
@@ -113,7 +135,7 @@ export class CallBatcher<Request, Answer> {
             isServerKnown
               ? this.#options.call(requests, evenIfFull)
               : this.#callWithSemaphore(requests, evenIfFull),
-          lane,
+          unsent,
         );
         for (const [index, queued] of batch.entries()) {
           if (shouldRetry(queued, this.#options.errorIn?.(answers[index]!))) retries.push(queued);
@@ -126,19 +148,24 @@ export class CallBatcher<Request, Answer> {
         }
       }
     }
-    this.#lanes.delete(laneKey);
+    lane.loopCount--;
+    if (lane.loopCount === 0) this.#lanes.delete(laneKey);
   }
 
-  #takeBatch(lane: Set<Pending<Request, Answer>>): Pending<Request, Answer>[] {
+  #takeBatch({ unsent, loopCount }: Lane<Request, Answer>): Pending<Request, Answer>[] {
+    // The server works on one share while this process encodes the next, or reads the last.
+    const shareCount = 1 + (this.#options.maxInFlight ?? 1) - loopCount;
+    const shareSize = Math.max(MIN_SHARE_SIZE, Math.ceil(unsent.size / shareCount));
+    const maxSize = Math.min(MAX_BATCH_SIZE, shareSize);
     const batch: Pending<Request, Answer>[] = [];
     const ids = new Set<string>();
     let bytes = 0;
-    for (const queued of lane) {
+    for (const queued of unsent) {
       bytes += queued.bytes ?? 0;
-      if (batch.length === MAX_BATCH_SIZE || (batch.length > 0 && bytes > MAX_BATCH_BYTES)) break;
+      if (batch.length === maxSize || (batch.length > 0 && bytes > MAX_BATCH_BYTES)) break;
       if (ids.has(queued.id)) continue;
       if (this.#options.isDistinct) ids.add(queued.id);
-      lane.delete(queued);
+      unsent.delete(queued);
       batch.push(queued);
     }
     return batch;

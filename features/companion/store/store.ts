@@ -11,7 +11,12 @@
 
 import type { Clock } from "../../../core/clock.ts";
 import type { RateLimitStore } from "../../../runtime/api/rate_limit_store.ts";
-import type { Finding, TransportWarningCode } from "../../../transports/kit/transport.ts";
+import type {
+  Finding,
+  Outgoing,
+  Transport,
+  TransportWarningCode,
+} from "../../../transports/kit/transport.ts";
 
 /** Identifies one write of a timer. */
 export interface TimerVersion {
@@ -44,6 +49,49 @@ export interface TimerSwap {
   readonly expected: TimerVersion | null;
   /** The timers to store, as with `put`. If the list is empty, the swap only checks `expected`. */
   readonly timers: readonly StoredTimer[];
+}
+
+/**
+ * A message that a swap appends to its queue.
+ *
+ * @internal
+ */
+export interface SentMessage {
+  /** The queue's name, as the publisher gave it. */
+  readonly queue: string;
+  /** The message. It has no delay. */
+  readonly message: Pick<Outgoing, "body" | "headers" | "key" | "timer">;
+  /** A stored timer of this message, which the swap deletes whatever its version. */
+  readonly replaces?: TimerVersion | undefined;
+}
+
+/**
+ * A swap that also sends messages, under the same condition.
+ *
+ * @internal
+ */
+export interface SendingSwap extends TimerSwap {
+  /** The messages, in order. */
+  readonly messages: readonly SentMessage[];
+}
+
+/**
+ * The part of a store that can reach the broker's queues, because both are on one server.
+ *
+ * @internal
+ */
+export interface StoreSender {
+  /** Returns true if sending a message has the same effect as `transport.publish`. */
+  accepts(transport: Transport, message: SentMessage): boolean;
+  /**
+   * Like `CompanionStore.swap`. If the server refuses a queue's key, it writes nothing and returns
+   * undefined, and `accepts` is false from then on.
+   */
+  swapAndSend(
+    swaps: readonly SendingSwap[],
+    signal: AbortSignal,
+    evenIfFull: boolean,
+  ): Promise<readonly boolean[] | undefined>;
 }
 
 /** A write that may overwrite only timers of its own kind, whatever their versions. */
@@ -195,6 +243,12 @@ export interface CompanionStore {
    * @internal
    */
   readonly "~hasHungCalls"?: boolean;
+  /**
+   * Set if the store can append messages to the broker's queues.
+   *
+   * @internal
+   */
+  readonly "~sender"?: StoreSender | undefined;
   /**
    * True on platforms where a client lives for one request, and each call counts against a quota.
    * Such clients leave the periodic checks and the removal of expired jobs to the workers, and

@@ -12,6 +12,7 @@ import { type RedisOptions, type ResolvedOptions, resolveOptions } from "../opti
 import { withOptionsOfUrl } from "../connecting/url_keys.ts";
 import { refuseUrlParts } from "../connecting/url_parts.ts";
 import { checkKeyPrefix, KEY_PREFIX } from "./keys.ts";
+import type { OwnQueues } from "./own_queues.ts";
 import { RedisCompanionStore } from "./tcp_store.ts";
 
 /**
@@ -106,7 +107,7 @@ export function createStore(
 }
 
 /** Creates the companion for `companion: true`, which uses the transport's own server. */
-export function ownCompanion(options: ResolvedOptions): Companion {
+export function ownCompanion(options: ResolvedOptions, queues?: OwnQueues): Companion {
   // `false` turns the store's warnings off, because the transport reports the same ones.
-  return defineCompanion(new RedisCompanionStore(options, KEY_PREFIX, false));
+  return defineCompanion(new RedisCompanionStore(options, KEY_PREFIX, false, queues));
 }

@@ -43,6 +43,7 @@ import {
 } from "../client.ts";
 import { type CompanionKeys, companionKeys, decodeRecord, encodeHead } from "./keys.ts";
 import * as scripts from "./lua/scripts.ts";
+import type { Pushes } from "./own_queues.ts";
 
 /** Keys for minute counts, counters and worker rows expire this long after `KEPT_MS` (one day). */
 const GRACE_MS = 60_000;
@@ -55,6 +56,11 @@ const REMOVE = "";
 
 /** In place of a swap's expected head, tells `put.lua` that the timer must not exist. */
 const MUST_NOT_EXIST = "";
+
+/** In place of a timer's data, tells `put.lua` to delete the timer. */
+export const DELETED: Uint8Array = new Uint8Array();
+
+const NO_PUSHES: Pushes = { keys: [], groups: [], elements: [] };
 
 /** The last member of a reply of `step.lua`. */
 type EndedWindows = readonly [nowMs: RedisReply, names: readonly RedisReply[]];
@@ -109,10 +115,20 @@ export abstract class ScriptStore implements CompanionStore {
     await this.#put("swap", [], timers, signal, evenIfFull);
   }
 
-  async swap(
+  swap(
     swaps: readonly TimerSwap[],
     signal: AbortSignal,
     evenIfFull?: boolean,
+  ): Promise<readonly boolean[]> {
+    return this.swapAndPush(swaps, NO_PUSHES, signal, evenIfFull);
+  }
+
+  /** Like `swap`. A timer whose data is `DELETED` is deleted, and each push has a swap's condition. */
+  protected async swapAndPush(
+    swaps: readonly TimerSwap[],
+    pushes: Pushes,
+    signal: AbortSignal,
+    evenIfFull: boolean | undefined,
   ): Promise<readonly boolean[]> {
     const conditions = swaps.map(({ expected, timers }): Condition => [
       (expected ?? timers[0]!).id,
@@ -120,7 +136,7 @@ export abstract class ScriptStore implements CompanionStore {
       timers.length,
     ]);
     const timers = swaps.flatMap(({ timers }) => timers);
-    const flags = await this.#put("swap", conditions, timers, signal, evenIfFull);
+    const flags = await this.#put("swap", conditions, timers, signal, evenIfFull, pushes);
     return Array.from(replyText(flags), (flag) => flag === "1");
   }
 
@@ -158,6 +174,7 @@ export abstract class ScriptStore implements CompanionStore {
     timers: readonly StoredTimer[],
     signal: AbortSignal,
     evenIfFull: boolean | undefined,
+    pushes: Pushes = NO_PUSHES,
   ): Promise<RedisReply> {
     const { queues, numberOf: queueNumberOf } = indexQueues(timers);
     const fields = [
@@ -168,18 +185,27 @@ export abstract class ScriptStore implements CompanionStore {
         timer.id.toWellFormed(),
         queueNumberOf(timer),
         `${timer.dueAtMs}`,
-        encodeHead(timer),
+        timer.data === DELETED ? "" : encodeHead(timer),
         timer.data.length,
       ]),
+      pushes.groups,
     ];
-    return this.#runAddingMissingQueues(scripts.PUT, queues, [
-      evenIfFull ? "1" : "0",
-      this["~waitsForReplicas"] ? "1" : "0",
-      `${conditions.length}`,
-      kind,
-      JSON.stringify(fields),
-      joinData(timers),
-    ], signal);
+    return this.#runAddingMissingQueues(
+      scripts.PUT,
+      queues,
+      [
+        evenIfFull ? "1" : "0",
+        this["~waitsForReplicas"] ? "1" : "0",
+        `${conditions.length}`,
+        kind,
+        JSON.stringify(fields),
+        joinData(timers),
+        ...pushes.elements,
+        `${pushes.keys.length}`,
+      ],
+      signal,
+      pushes.keys,
+    );
   }
 
   async claim(claim: TimerClaim, signal: AbortSignal): Promise<ClaimedTimers> {
@@ -362,10 +388,11 @@ export abstract class ScriptStore implements CompanionStore {
     queues: readonly string[],
     args: readonly RedisArgument[],
     signal: AbortSignal,
+    lastKeys: readonly string[] = [],
   ): Promise<RedisReply> {
     for (;;) {
-      const call = this.#buildTimerCall(script, queues, args);
-      const reply = await this.run(call, signal, "confirmed");
+      const { keys, ...call } = this.#buildTimerCall(script, queues, args);
+      const reply = await this.run({ ...call, keys: [...keys, ...lastKeys] }, signal, "confirmed");
       // The result of `replace` is a list too, but of lists.
       if (!Array.isArray(reply) || Array.isArray(reply[0])) return reply;
       queues = [...queues, ...new Set(reply.map(replyText))];

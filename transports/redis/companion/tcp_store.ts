@@ -5,13 +5,21 @@
  * @module
  */
 
-import { type ClientKind, isPlainClient, type StoreWarning } from "@bq/core/companion";
-import { type Finding, Once } from "@bq/core/transport";
+import {
+  type ClientKind,
+  isPlainClient,
+  type SendingSwap,
+  type StoreSender,
+  type StoreWarning,
+} from "@bq/core/companion";
+import { ConnectionError, type Finding, Once } from "@bq/core/transport";
 import { checkServer } from "../connecting/server_checks.ts";
 import type { RedisReply, ScriptCall } from "../client.ts";
 import type { ResolvedOptions } from "../options.ts";
+import { errorKindOf, isServerReply } from "../errors.ts";
+import { type OwnQueues, pushesOf } from "./own_queues.ts";
 import { Session } from "./session.ts";
-import { type CallKind, ScriptStore } from "./store.ts";
+import { type CallKind, DELETED, ScriptStore } from "./store.ts";
 
 /**
  * Recognizes a _plain_ client: one that comes straight from a supported library, with no wrapper.
@@ -30,17 +38,55 @@ const PLAIN_CLIENTS: ClientKind = {
 
 /** Opens its connection on the first call, and again on the first call after `close`. */
 export class RedisCompanionStore extends ScriptStore {
+  readonly "~sender": StoreSender | undefined;
   readonly #options: ResolvedOptions;
   readonly #reportsWarnings: boolean;
   readonly #warningListeners: Set<(warning: StoreWarning) => void> = new Set();
   readonly #settingWarnings: Once = new Once();
   #session: Session | undefined;
+  #hasSent = false;
+  #refusesQueues = false;
 
-  /** @param reportsWarnings False if a transport already warns about this server and settings. */
-  constructor(options: ResolvedOptions, keyPrefix: string, reportsWarnings: boolean) {
+  /**
+   * @param reportsWarnings False if a transport already warns about this server and settings.
+   * @param ownQueues That transport's queues, if one script can reach them and the companion's keys.
+   */
+  constructor(
+    options: ResolvedOptions,
+    keyPrefix: string,
+    reportsWarnings: boolean,
+    ownQueues?: OwnQueues,
+  ) {
     super(keyPrefix, options.minReplicas);
     this.#options = options;
     this.#reportsWarnings = reportsWarnings;
+    this["~sender"] = ownQueues && {
+      accepts: (transport, message) =>
+        !this.#refusesQueues && ownQueues.accepts(transport, message),
+      swapAndSend: (...args) => this.#swapAndSend(ownQueues, ...args),
+    };
+  }
+
+  async #swapAndSend(
+    ownQueues: OwnQueues,
+    swaps: readonly SendingSwap[],
+    signal: AbortSignal,
+    evenIfFull: boolean,
+  ): Promise<readonly boolean[] | undefined> {
+    const withDeletions = swaps.map(({ expected, timers, messages }) => {
+      const deletions = messages.flatMap(({ replaces }) =>
+        replaces ? { ...replaces, dueAtMs: 0, data: DELETED } : []
+      );
+      return { expected, timers: [...timers, ...deletions] };
+    });
+    this.#hasSent = true;
+    try {
+      return await this.swapAndPush(withDeletions, pushesOf(swaps, ownQueues), signal, evenIfFull);
+    } catch (error) {
+      if (!isLastingRefusal(error)) throw error;
+      this.#refusesQueues = true;
+      return undefined;
+    }
   }
 
   /**
@@ -53,7 +99,7 @@ export class RedisCompanionStore extends ScriptStore {
   }
 
   onWarning(listener: (warning: StoreWarning) => void): () => void {
-    if (this.#reportsWarnings) this.#warningListeners.add(listener);
+    this.#warningListeners.add(listener);
     return () => void this.#warningListeners.delete(listener);
   }
 
@@ -82,10 +128,19 @@ export class RedisCompanionStore extends ScriptStore {
   #ensureSession(): Session {
     return this.#session ??= new Session(this.#options, this.keys.timers, (event) => {
       if (event.type !== "warning") return;
+      // A transport that never publishes cannot notice that the server refuses `WAIT`.
+      const isAboutOwnSends = this.#hasSent && event.code === "promiseLimited";
+      if (!this.#reportsWarnings && !isAboutOwnSends) return;
       // While the server is down, every attempt to connect repeats the same setting warnings.
       if (event.code === "setting" && !this.#settingWarnings.first(event.message)) return;
       const warning = { ...event, message: `the companion (Redis): ${event.message}` };
       for (const listener of this.#warningListeners) listener(warning);
     });
   }
+}
+
+/** Returns true if the server has run nothing of a script, as for an ACL, a wrong type or a slot. */
+function isLastingRefusal(error: unknown): boolean {
+  if (!(error instanceof ConnectionError) || !isServerReply(error.cause)) return false;
+  return ["refused", "fatal"].includes(errorKindOf(error.cause));
 }

@@ -1,16 +1,19 @@
--- Stores timers, replacing any that have the same id.
+-- Stores timers, replacing any that have the same id, and appends messages to the broker's queues.
+-- KEYS    after those of parts/lines.lua, the lists of the messages' queues
 -- ARGV    after the arguments of parts/lines.lua:
 --         - '1' to write even if the server is at maxmemory, else '0'
 --         - '1' if the caller then waits for replicas, else '0'
 --         - the number of conditions
 --         - their kind: 'swap' or 'replace'
---         - a JSON array of two arrays, the conditions and the timers:
+--         - a JSON array of the conditions, the timers and the groups of parts/push.lua:
 --           A condition is [id, text, how many of the timers, in order, are stored only if it holds].
 --           swap: the id's record must have the text as its first line, or not exist if it is ''.
 --           replace: this id and the timer's must each be free, or have a body that starts with it.
 --           A timer is [id, 1-based number of its queue, due time, its record's first line, the
---           length of the rest of its record].
+--           length of the rest of its record]. With an empty first line, the timer is deleted.
 --         - the rest of each timer's record, one after another
+--         - the messages, one in each argument
+--         - the number of lists in KEYS
 -- Returns swap: a string with '1' (holds) or '0' for each condition.
 --         replace: for each condition, a list of that digit and the former records of the timer's
 --         id and the other id, with '' for none.
@@ -18,8 +21,13 @@
 --         returns a list of those queues.
 -- Atomic  An error after the first write starts with PARTLY, because Redis does not roll back.
 
+local line_key_count = #KEYS - tonumber(ARGV[#ARGV])
+local lists = { unpack(KEYS, line_key_count + 1) }
+local KEYS = { unpack(KEYS, 1, line_key_count) }
+
 --@include parts/lines.lua
 --@include parts/queue_of.lua
+--@include parts/push.lua
 
 -- A message's body follows two lines: the record's head, and the timer's header.
 local function is_free_or_alike(record, body_start)
@@ -40,7 +48,7 @@ end
 
 -- Check the conditions. `held` collects each one's result, and `skipped` marks the timers whose
 -- condition failed.
-local held, skipped, place = {}, {}, 1
+local held, is_applied, skipped, place = {}, {}, {}, 1
 for _, condition in ipairs(conditions) do
   local timer, expected, count = new_timers[place], condition[2], condition[3]
   local id = is_replace and timer[ID] or condition[1]
@@ -56,6 +64,7 @@ for _, condition in ipairs(conditions) do
   local is_resent = count > 0 and timer[ID] == id and record == timer[RECORD]
   local digit = (holds or is_resent) and '1' or '0'
   held[#held + 1] = is_replace and { digit, record or '', other or '' } or digit
+  is_applied[#held] = holds
   for _ = 1, count do
     skipped[place] = not holds
     place = place + 1
@@ -85,13 +94,26 @@ end
 for _, line in pairs(lines) do
   redis.call('ZCARD', line)
 end
+for _, group in ipairs(fields[3]) do
+  redis.call('LLEN', lists[group[1]])
+end
 -- At maxmemory, Redis refuses a script's write only if it is the first one and needs memory.
 -- So to write even then, start with a write that changes nothing.
 if ARGV[first] == '1' then
   redis.pcall('SREM', claimed, '')
 end
-for i = 1, first - 1 do
-  redis.call('SADD', queues, ARGV[i])
+local function describe(problem)
+  return type(problem) == 'table' and problem.err or tostring(problem)
+end
+-- The messages go first, so that no record is left if the user may not push.
+local is_ready, obstacle = pcall(function()
+  push_all(fields[3], first + 6, is_applied)
+  for i = 1, first - 1 do
+    redis.call('SADD', queues, ARGV[i])
+  end
+end)
+if not is_ready then
+  return redis.error_reply((has_pushed and 'PARTLY ' or '') .. describe(obstacle))
 end
 -- WAIT covers only the writes of its own connection. If no timer is stored, the caller relies on
 -- records that another connection wrote, so write and undo a member to make WAIT cover those too.
@@ -106,11 +128,16 @@ local done, problem = pcall(function()
   for _, at in ipairs(written) do
     local timer = new_timers[at]
     local id, line = timer[ID], KEYS[3 + timer[QUEUE]]
-    redis.call('ZADD', line, timer[DUE], id)
-    redis.call('HSET', timers, id, timer[RECORD])
+    local is_deleted = timer[RECORD] == ''
+    if is_deleted then
+      redis.call('HDEL', timers, id)
+    else
+      redis.call('ZADD', line, timer[DUE], id)
+      redis.call('HSET', timers, id, timer[RECORD])
+    end
     if before[at] then
       redis.call('SREM', claimed, id)
-      if lines[before[at]] ~= line then
+      if is_deleted or lines[before[at]] ~= line then
         redis.call('ZREM', lines[before[at]], id)
       end
     end
@@ -118,6 +145,6 @@ local done, problem = pcall(function()
   --@include parts/forget_empty.lua
 end)
 if not done then
-  return redis.error_reply('PARTLY ' .. (type(problem) == 'table' and problem.err or tostring(problem)))
+  return redis.error_reply('PARTLY ' .. describe(problem))
 end
 return is_replace and held or table.concat(held)

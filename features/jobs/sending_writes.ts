@@ -1,0 +1,118 @@
+/**
+ * Sends a job's messages in the write that stores its record, where the companion is on the broker's
+ * own server. The result equals a stored timer that a worker has claimed, sent and removed, so other
+ * workers need not know of this.
+ *
+ * `Records` offers every write's due timers here, so this covers a publish, a restart, parts and
+ * their parent alike.
+ *
+ * @module
+ */
+
+import type { Clock } from "../../core/clock.ts";
+import { asError, orUndefined } from "../../core/thrown.ts";
+import { ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
+import type { Link } from "../companion/link.ts";
+import { CallBatcher, type Ticket } from "../companion/store/call_line.ts";
+import type { SendingSwap, SentMessage, StoredTimer, TimerSwap } from "../companion/store/store.ts";
+import { CALL_TIMEOUT_MS, isUncertain } from "../companion/store/store_calls.ts";
+import { decodeTimer } from "../companion/timers/timer.ts";
+
+/** A publisher must not wait for another's round trip, so several calls can be in flight. */
+const MAX_CALLS_IN_FLIGHT = 8;
+
+/** A call gets a millisecond more for each entry, and for this many bytes. */
+const BYTES_PER_MS = 500;
+
+/** A write that has failed within this time was cut off, so the server may well answer a repeat. */
+const QUICK_FAILURE_MS = 1_000;
+
+/** The server has refused a queue's key. Nothing was written, and this client sends no more. */
+export const REFUSED = "refused";
+
+export type SendResult = boolean | typeof REFUSED;
+
+export class SendingWrites {
+  readonly #link: Link;
+  readonly #batcher: CallBatcher<SendingSwap, SendResult>;
+
+  constructor(link: Link) {
+    this.#link = link;
+    this.#batcher = new CallBatcher(link.calls, link.host.clock, {
+      call: (swaps, evenIfFull) => this.#call(swaps, evenIfFull),
+      isDistinct: true,
+      maxInFlight: MAX_CALLS_IN_FLIGHT,
+    });
+  }
+
+  accepts(message: SentMessage): boolean {
+    return this.#link.sender?.accepts(this.#link.host.transport, message) === true;
+  }
+
+  /** Returns the swap with its due timers as messages, or undefined if it has none to send. */
+  withDueMessages({ expected, timers }: TimerSwap, nowMs: number): SendingSwap | undefined {
+    if (this.#link.sender === undefined || timers.length === 1) return undefined;
+    const stored: StoredTimer[] = [];
+    const messages: SentMessage[] = [];
+    for (const timer of timers) {
+      const message = this.#messageIfDue(timer, nowMs);
+      if (message && this.accepts(message)) messages.push(message);
+      else stored.push(timer);
+    }
+    return messages.length > 0 ? { expected, timers: stored, messages } : undefined;
+  }
+
+  /** @param ticket Omit it for a write so large that it needs a call of its own. */
+  async write(swap: SendingSwap, ticket?: Ticket): Promise<SendResult> {
+    return ticket
+      ? await this.#batcher.submit(swap, ticket)
+      : (await this.#call([swap], false))[0]!;
+  }
+
+  #messageIfDue(timer: StoredTimer, nowMs: number): SentMessage | undefined {
+    if (timer.dueAtMs > nowMs || timer.queue === this.#link.names.jobs) return undefined;
+    const { queue, message } = orUndefined(() => decodeTimer(timer.data)) ?? {};
+    // A new timer has its version as its id. Any other is already stored, with a later due time.
+    const replaces = timer.id === timer.version ? undefined : timer;
+    return message && { queue: queue!, message, replaces };
+  }
+
+  async #call(swaps: readonly SendingSwap[], evenIfFull: boolean): Promise<readonly SendResult[]> {
+    const { calls, sender } = this.#link;
+    let timeoutMs = CALL_TIMEOUT_MS;
+    for (const { timers, messages } of swaps) {
+      timeoutMs += timers.length;
+      for (const { message } of messages) timeoutMs += message.body.length / BYTES_PER_MS;
+    }
+    // A batch serves many jobs, so it belongs to no trace.
+    const results = await within(ROOT_CONTEXT, () =>
+      calls.call(
+        "store jobs",
+        (_, signal) => sender!.swapAndSend(swaps, signal, evenIfFull),
+        undefined,
+        Math.ceil(timeoutMs),
+      ));
+    return results ?? swaps.map(() => REFUSED);
+  }
+}
+
+/**
+ * Makes a write from `Records.prepareSend`. If only its answer may be lost, the job could be running,
+ * so one repeat tries to find out. Unless that is answered, the first error stands.
+ */
+export async function sendOrRepeat(
+  send: () => Promise<SendResult>,
+  clock: Clock,
+  signal: AbortSignal | undefined,
+): Promise<SendResult> {
+  const startedAtMs = clock.elapsed();
+  try {
+    return await send();
+  } catch (error) {
+    const wasQuick = clock.elapsed() - startedAtMs < QUICK_FAILURE_MS;
+    if (!isUncertain(asError(error)) || !wasQuick || signal?.aborted) throw error;
+    const result = await send().catch((): SendResult => REFUSED);
+    if (result === REFUSED) throw error;
+    return result;
+  }
+}

@@ -3,8 +3,8 @@
  * publishes to a new queue in each round, and the two take turns. Arguments select rows by words
  * of their titles, as in `publish.bench.ts small generated`.
  *
- * With a given id, both sides refuse a duplicate. BullMQ stores a job with one script. This library
- * stores the job's record first, and then sends its message.
+ * With a given id, both sides refuse a duplicate. BullMQ runs one script for each job. This library
+ * runs one for all the jobs that are published together.
  *
  * @module
  */

@@ -105,13 +105,17 @@ end
 local function describe(problem)
   return type(problem) == 'table' and problem.err or tostring(problem)
 end
--- The messages go first, so that no record is left if the user may not push.
-local is_ready, obstacle = pcall(function()
-  push_all(fields[3], first + 6, is_applied)
-  for i = 1, first - 1 do
-    redis.call('SADD', queues, ARGV[i])
+-- The messages go before the records, so that no record is left if the user may not push. So check
+-- that the user may write records, or each try would queue a message. Redis 6.2 cannot tell.
+if #lists > 0 and redis.acl_check_cmd then
+  if not (redis.acl_check_cmd('ZADD', KEYS[4], '0', '') and redis.acl_check_cmd('HSET', timers, '', '')) then
+    return redis.error_reply('NOPERM this user may not run ZADD or HSET')
   end
-end)
+end
+for i = 1, first - 1 do
+  redis.call('SADD', queues, ARGV[i])
+end
+local is_ready, obstacle = pcall(push_all, fields[3], first + 6, is_applied)
 if not is_ready then
   return redis.error_reply((has_pushed and 'PARTLY ' or '') .. describe(obstacle))
 end

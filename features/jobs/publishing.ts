@@ -28,7 +28,6 @@
 
 import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
 import { withTimeout } from "../../internal/util/timeouts.ts";
-import { outsideTrace } from "../../internal/util/trace_context.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
 import type { SentMessage, StoredTimer } from "../companion/store/store.ts";
 import { isUncertain } from "../companion/store/store_calls.ts";
@@ -89,7 +88,6 @@ export class JobPublisher {
   readonly #client: ClientInternals;
   readonly #records: Records;
   readonly #directSends: DirectSends;
-  #hasOpenedTransport = false;
 
   constructor(client: ClientInternals, records: Records) {
     this.#client = client;
@@ -206,7 +204,6 @@ export class JobPublisher {
   ): Promise<StoredJob | undefined> {
     const records = this.#records;
     const { hasGivenId, signal, batchKey } = start;
-    this.#openTransportOnce();
     const { record } = this.#buildWrite(prepared, existingJob, "withRecord", start);
     const send = records.prepareSend(prepared.id, existingJob, record, toSent(prepared), batchKey);
     const result = await sendOrRepeat(send, records.clock, signal).catch((error) => {
@@ -217,14 +214,6 @@ export class JobPublisher {
     // Only an earlier try of this write can have taken a generated id.
     const isSent = result === true || (result === false && !hasGivenId);
     return isSent ? { route: "withRecord" } : undefined;
-  }
-
-  /** The transport reports on its settings when it opens, and `checkBrokerDown` needs it open. */
-  #openTransportOnce(): void {
-    if (this.#hasOpenedTransport) return;
-    this.#hasOpenedTransport = true;
-    const { host } = this.#records.link;
-    outsideTrace(() => host.connect(host.closing)).catch(() => this.#hasOpenedTransport = false);
   }
 
   #buildWrite(

@@ -11,7 +11,7 @@
 
 import type { Clock } from "../../core/clock.ts";
 import { asError, orUndefined } from "../../core/thrown.ts";
-import { ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
+import { outsideTrace, ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import type { Link } from "../companion/link.ts";
 import { CallBatcher, type Ticket } from "../companion/store/call_line.ts";
 import type { SendingSwap, SentMessage, StoredTimer, TimerSwap } from "../companion/store/store.ts";
@@ -35,6 +35,7 @@ export type SendResult = boolean | typeof REFUSED;
 export class SendingWrites {
   readonly #link: Link;
   readonly #batcher: CallBatcher<SendingSwap, SendResult>;
+  #hasOpenedTransport = false;
 
   constructor(link: Link) {
     this.#link = link;
@@ -64,9 +65,18 @@ export class SendingWrites {
 
   /** @param ticket Omit it for a write so large that it needs a call of its own. */
   async write(swap: SendingSwap, ticket?: Ticket): Promise<SendResult> {
+    this.#openTransportOnce();
     return ticket
       ? await this.#batcher.submit(swap, ticket)
       : (await this.#call([swap], false))[0]!;
+  }
+
+  /** The transport reports on its settings when it opens, and only then notices an outage. */
+  #openTransportOnce(): void {
+    if (this.#hasOpenedTransport) return;
+    this.#hasOpenedTransport = true;
+    const { host } = this.#link;
+    outsideTrace(() => host.connect(host.closing)).catch(() => this.#hasOpenedTransport = false);
   }
 
   #messageIfDue(timer: StoredTimer, nowMs: number): SentMessage | undefined {

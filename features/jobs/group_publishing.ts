@@ -1,6 +1,7 @@
 /**
  * Publishes a _parent_, which is a job that waits for other jobs, and those jobs, its _parts_. Both
- * are always sent by _timers_: stored messages that workers send to the broker when they are due.
+ * are written as _timers_: stored messages that workers send to the broker when they are due. On the
+ * broker's own server, the write sends the due ones itself; see `sending_writes.ts`.
  *
  * @module
  */

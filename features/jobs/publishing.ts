@@ -26,7 +26,7 @@
  * @module
  */
 
-import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
+import { BabelQueueError, ConnectionError, PublishUncertainError } from "../../core/errors.ts";
 import { withTimeout } from "../../internal/util/timeouts.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
 import type { SentMessage, StoredTimer } from "../companion/store/store.ts";
@@ -49,7 +49,7 @@ import { isSpent, type JobRow, withSpentRow } from "./outbox_rows.ts";
 import { PendingSend } from "./pending_send.ts";
 import { holdsId, type JobRecord } from "./record_format.ts";
 import type { Records, VersionedRecord, Write } from "./record_store.ts";
-import { sendOrRepeat } from "./sending_writes.ts";
+import { REFUSED, type RepeatResult, sendOrRepeat } from "./sending_writes.ts";
 import type { JobPublishOptions } from "./types.ts";
 
 /** The time between the timeout of a send and the due time of its fallback. */
@@ -110,10 +110,7 @@ export class JobPublisher {
     // `DirectSends` has taken over the delivery.
     const storeJob = async (encoded: PreparedMessage): Promise<void | "unsent" | "send"> => {
       // Once a timer is stored, the job runs even if this call is aborted.
-      if (signal?.aborted) {
-        const text = `Cannot publish to '${encoded.queue}': the publish was cancelled`;
-        throw new BabelQueueError("publish_failed", text, { cause: signal.reason });
-      }
+      if (signal?.aborted) throw cancelledError(encoded.queue, signal);
       const stored = await this.#store(encoded, start);
       if (stored === undefined) return "unsent";
       if (stored.route === "withRecord") return;
@@ -157,6 +154,7 @@ export class JobPublisher {
     const records = this.#records;
     const prepared = withMessageVersion(records, encoded, restart);
     const { id } = prepared;
+    let mayHaveStarted = false;
     // The first try assumes an unused id, which saves a read. A conflict reads and tries again.
     for (let existingJob: VersionedRecord = {};; existingJob = await records.read(id, batchKey)) {
       if (row !== undefined && isSpent(row, existingJob)) return undefined;
@@ -170,11 +168,20 @@ export class JobPublisher {
         await this.#awaitConnection(id, timeoutMs, signal);
         continue;
       }
+      // The job that has ended may be the one that this call has started, so do not restart it.
+      if (mayHaveStarted) {
+        throw new ConnectionError(`Cannot confirm job '${id}': the connection was lost`);
+      }
       const route = this.#chooseRoute(prepared, existingJob, start);
-      const stored = route === "withRecord"
-        ? await this.#storeAndSend(prepared, existingJob, start)
-        : await this.#storeUnsent(prepared, existingJob, route, start);
-      if (stored !== undefined) return stored;
+      if (route === "withRecord") {
+        const result = await this.#storeAndSend(prepared, existingJob, start);
+        // Only an earlier try of this write can have taken a generated id.
+        if (result === "sent" || (result !== REFUSED && !start.hasGivenId)) return { route };
+        mayHaveStarted = result === "unsure";
+      } else {
+        const stored = await this.#storeUnsent(prepared, existingJob, route, start);
+        if (stored !== undefined) return stored;
+      }
     }
   }
 
@@ -196,24 +203,24 @@ export class JobPublisher {
     return job && { prepared, route, job, timers: write.timers, replaced: existingJob.record };
   }
 
-  /** Takes the route `withRecord`. Returns undefined if the caller must read and decide again. */
+  /** Takes the route `withRecord`. */
   async #storeAndSend(
     prepared: PreparedMessage,
     existingJob: VersionedRecord,
     start: Start,
-  ): Promise<StoredJob | undefined> {
+  ): Promise<RepeatResult> {
     const records = this.#records;
     const { hasGivenId, signal, batchKey } = start;
     const { record } = this.#buildWrite(prepared, existingJob, "withRecord", start);
-    const send = records.prepareSend(prepared.id, existingJob, record, toSent(prepared), batchKey);
-    const result = await sendOrRepeat(send, records.clock, signal).catch((error) => {
+    const send = records.prepareSend(prepared.id, existingJob, record, toSent(prepared), {
+      caller: batchKey,
+      calledOff: () => signal?.aborted ? cancelledError(prepared.queue, signal) : undefined,
+    });
+    return await sendOrRepeat(send, records.link, signal).catch((error) => {
       // A caller with its own id repeats the publish. Any other must know that the job may run.
       if (hasGivenId || !isUncertain(error)) throw error;
       throw new PublishUncertainError(error.message, { cause: error });
     });
-    // Only an earlier try of this write can have taken a generated id.
-    const isSent = result === true || (result === false && !hasGivenId);
-    return isSent ? { route: "withRecord" } : undefined;
   }
 
   #buildWrite(
@@ -299,6 +306,11 @@ export class JobPublisher {
     if (key != null && start.restart !== "finished") return "ordered";
     return isBrokerDown ? "timer" : "direct";
   }
+}
+
+function cancelledError(queue: string, signal: AbortSignal): BabelQueueError {
+  const text = `Cannot publish to '${queue}': the publish was cancelled`;
+  return new BabelQueueError("publish_failed", text, { cause: signal.reason });
 }
 
 function toSent(prepared: PreparedMessage): SentMessage {

@@ -21,7 +21,7 @@ import { sleep } from "../../internal/util/timeouts.ts";
 import { ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { CallKind } from "../companion/store/call_kinds.ts";
-import { CallBatcher } from "../companion/store/call_line.ts";
+import { CallBatcher, type Ticket } from "../companion/store/call_line.ts";
 import { findInPieces } from "../companion/store/find_pieces.ts";
 import type { Link } from "../companion/link.ts";
 import type {
@@ -246,13 +246,13 @@ export class Records {
     current: VersionedRecord,
     record: JobRecord,
     message: SentMessage,
-    batchKey?: object,
+    ticket: Pick<Ticket, "caller" | "calledOff">,
   ): () => Promise<SendResult> {
     const swap = { ...this.#toSwap(id, current, { record }), messages: [message] };
     const [entry] = swap.timers;
     const bytes = entry!.data.length + message.message.body.length;
     return async () => {
-      const result = await this.sending!.write(swap, { id: entry!.id, bytes, caller: batchKey });
+      const result = await this.sending!.write(swap, { ...ticket, id: entry!.id, bytes });
       if (result === true) this.#announce(swap, { record });
       return result;
     };

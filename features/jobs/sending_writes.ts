@@ -9,7 +9,6 @@
  * @module
  */
 
-import type { Clock } from "../../core/clock.ts";
 import { asError, orUndefined } from "../../core/thrown.ts";
 import { outsideTrace, ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import type { Link } from "../companion/link.ts";
@@ -20,6 +19,9 @@ import { decodeTimer } from "../companion/timers/timer.ts";
 
 /** A publisher must not wait for another's round trip, so several calls can be in flight. */
 const MAX_CALLS_IN_FLIGHT = 8;
+
+/** A larger body goes through the transport, so that it holds up no other call of the store. */
+const MAX_BODY_BYTES = 131_072;
 
 /** A call gets a millisecond more for each entry, and for this many bytes. */
 const BYTES_PER_MS = 500;
@@ -47,12 +49,13 @@ export class SendingWrites {
   }
 
   accepts(message: SentMessage): boolean {
+    if (message.message.body.length > MAX_BODY_BYTES) return false;
     return this.#link.sender?.accepts(this.#link.host.transport, message) === true;
   }
 
   /** Returns the swap with its due timers as messages, or undefined if it has none to send. */
   withDueMessages({ expected, timers }: TimerSwap, nowMs: number): SendingSwap | undefined {
-    if (this.#link.sender === undefined || timers.length === 1) return undefined;
+    if (timers.length === 1) return undefined;
     const stored: StoredTimer[] = [];
     const messages: SentMessage[] = [];
     for (const timer of timers) {
@@ -106,23 +109,30 @@ export class SendingWrites {
   }
 }
 
+/** `"unsure"` is a conflict that an earlier try of the same write may have caused. */
+export type RepeatResult = "sent" | "conflict" | "unsure" | typeof REFUSED;
+
 /**
  * Makes a write from `Records.prepareSend`. If only its answer may be lost, the job could be running,
  * so one repeat tries to find out. Unless that is answered, the first error stands.
  */
 export async function sendOrRepeat(
   send: () => Promise<SendResult>,
-  clock: Clock,
+  { sender, host: { clock } }: Link,
   signal: AbortSignal | undefined,
-): Promise<SendResult> {
+): Promise<RepeatResult> {
   const startedAtMs = clock.elapsed();
+  const interruptionsBefore = sender!.countInterruptions();
   try {
-    return await send();
+    const result = await send();
+    if (result === REFUSED) return REFUSED;
+    if (result) return "sent";
+    return sender!.countInterruptions() === interruptionsBefore ? "conflict" : "unsure";
   } catch (error) {
     const wasQuick = clock.elapsed() - startedAtMs < QUICK_FAILURE_MS;
     if (!isUncertain(asError(error)) || !wasQuick || signal?.aborted) throw error;
-    const result = await send().catch((): SendResult => REFUSED);
-    if (result === REFUSED) throw error;
-    return result;
+    const result = await send().catch(() => undefined);
+    if (typeof result !== "boolean") throw error;
+    return result ? "sent" : "unsure";
   }
 }

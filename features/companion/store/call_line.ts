@@ -34,13 +34,15 @@ const UNRESPONSIVE_MS = 1_000;
 
 /** Describes how a request may be batched. */
 export interface Ticket {
-  /** Requests with the same id take effect in the order in which they were made. */
+  /** Requests with the same id take effect in the order in which they were made, unless `maxInFlight` is set. */
   readonly id: string;
   readonly bytes?: number;
   /** Requests with the same `caller` may share a call on any store. Their ids must be unique. */
   readonly caller?: object | undefined;
   /** True if even a full store must accept this write, such as the retry of a failed message. */
   readonly evenIfFull?: boolean | undefined;
+  /** Returns an error if the request is no longer wanted. It is asked just before a lane sends it. */
+  readonly calledOff?: (() => Error | undefined) | undefined;
 }
 
 interface Pending<Request, Answer> extends PromiseWithResolvers<Answer>, Ticket {
@@ -124,6 +126,7 @@ export class CallBatcher<Request, Answer> {
     const retries: Pending<Request, Answer>[] = [];
     while (unsent.size > 0 || retries.length > 0) {
       const batch = retries.length > 0 ? retries.splice(0) : this.#takeBatch(lane);
+      if (batch.length === 0) continue;
       if (unsent.size > 0) this.#addLoopIfAllowed(laneKey, lane, isServerKnown);
       const requests = batch.map(({ request }) => request);
       const evenIfFull = batch.every((queued) => queued.evenIfFull);
@@ -154,15 +157,24 @@ export class CallBatcher<Request, Answer> {
 
   #takeBatch({ unsent, loopCount }: Lane<Request, Answer>): Pending<Request, Answer>[] {
     // The server works on one share while this process encodes the next, or reads the last.
-    const shareCount = 1 + (this.#options.maxInFlight ?? 1) - loopCount;
+    const { maxInFlight = 1 } = this.#options;
+    const shareCount = 1 + maxInFlight - loopCount;
     const shareSize = Math.max(MIN_SHARE_SIZE, Math.ceil(unsent.size / shareCount));
     const maxSize = Math.min(MAX_BATCH_SIZE, shareSize);
+    // The calls share a connection, and each one's timeout runs while those before it are sent.
+    const maxBytes = MAX_BATCH_BYTES / maxInFlight;
     const batch: Pending<Request, Answer>[] = [];
     const ids = new Set<string>();
     let bytes = 0;
     for (const queued of unsent) {
+      const error = queued.calledOff?.();
+      if (error) {
+        unsent.delete(queued);
+        queued.reject(error);
+        continue;
+      }
       bytes += queued.bytes ?? 0;
-      if (batch.length === maxSize || (batch.length > 0 && bytes > MAX_BATCH_BYTES)) break;
+      if (batch.length === maxSize || (batch.length > 0 && bytes > maxBytes)) break;
       if (ids.has(queued.id)) continue;
       if (this.#options.isDistinct) ids.add(queued.id);
       unsent.delete(queued);

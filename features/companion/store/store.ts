@@ -81,6 +81,8 @@ export interface SendingSwap extends TimerSwap {
  * @internal
  */
 export interface StoreSender {
+  /** Counts the disconnects of a user's client, which may then resend a write by itself. */
+  countInterruptions(): number;
   /** Returns true if sending a message has the same effect as `transport.publish`. */
   accepts(transport: Transport, message: SentMessage): boolean;
   /**

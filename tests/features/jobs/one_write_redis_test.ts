@@ -12,7 +12,7 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import { BabelQueue } from "@bq/core";
+import { BabelQueue, NonRetriableError } from "@bq/core";
 import { Jobs } from "@bq/core/jobs";
 import { redis, type RedisOptions } from "@bq/redis";
 import {
@@ -43,6 +43,8 @@ const MARKED_REQUEST = { request: (bytes: Uint8Array) => Buffer.from(bytes).incl
 interface ClientOptions extends Pick<RedisOptions, "layout"> {
   /** The ACL rules of the client's user, which may otherwise run every command on no key. */
   readonly acl?: readonly string[];
+  /** True to bypass the proxy. */
+  readonly isDirect?: boolean;
 }
 
 /** An empty server. Clients reach it through `proxy`, and `admin` reaches it directly. */
@@ -86,10 +88,11 @@ for (const kind of ["redis", "valkey"] as const) {
       await admin.call("REPLICAOF", "NO", "ONE");
       await admin.call("CONFIG", "SET", "maxmemory", "0");
       await admin.call("FLUSHALL");
-      const open: Setup["open"] = async ({ acl = ["~*"], ...options } = {}) => {
+      const open: Setup["open"] = async ({ acl = ["~*"], isDirect, ...options } = {}) => {
         const user = crypto.randomUUID();
         await admin.call("ACL", "SETUSER", user, "on", ">secret", "+@all", ...acl);
-        const transport = redis(`redis://${user}:secret@127.0.0.1:${proxy.port}`, options);
+        const { port } = isDirect ? server() : proxy;
+        const transport = redis(`redis://${user}:secret@127.0.0.1:${port}`, options);
         const settings = { queue: QUEUE, companion: true, maxAttempts: 1, onEvent() {} };
         const bq = cleanup.adopt(new BabelQueue(transport, settings), (one) => one.close());
         return { bq, jobs: new Jobs(bq) };
@@ -273,6 +276,57 @@ for (const kind of ["redis", "valkey"] as const) {
     setup.proxy.resume();
     await jobs.publish(EXPORT, MARKED, { messageId: "given" });
     assert.deepEqual(await countStored(setup.admin), { messages: 2, entries: 3 });
+  });
+
+  serverTest("a lost answer does not restart the job that it has started", async (setup) => {
+    const [publisher, worker] = [await setup.open(), await setup.open({ isDirect: true })];
+    let runs = 0;
+    worker.jobs.handle(EXPORT, () => {
+      runs++;
+      throw new NonRetriableError("the card is declined");
+    });
+    const running = worker.bq.run();
+    await warmUp(publisher.bq, publisher.jobs);
+    void setup.proxy.cutAnswer(MARKED_REQUEST).then(() => setup.proxy.stall());
+    const refusal = assert.rejects(
+      publisher.jobs.publish(EXPORT, MARKED, { messageId: "charge" }),
+      { code: "connection" },
+    );
+    await assert.rejects(worker.jobs.result("charge", { ifUnknown: "wait" }), /declined/);
+
+    setup.proxy.resume();
+    await refusal;
+    await worker.bq.close();
+    await running;
+    assert.equal(runs, 1);
+    assert.equal((await publisher.jobs.status("charge"))?.state, "failed");
+  });
+
+  serverTest("an abort stops the jobs that still wait in the client", async (setup) => {
+    const { bq, jobs } = await setup.open();
+    await warmUp(bq, jobs);
+    const abort = new AbortController();
+    // The calls in flight hold at most 4,000 jobs, so the first answer finds others waiting.
+    const outcomes = await Promise.allSettled(Array.from(
+      { length: 6_000 },
+      () => jobs.publish(EXPORT, {}, { signal: abort.signal }).then(() => abort.abort()),
+    ));
+    const refusals = outcomes.filter((outcome) => outcome.status === "rejected");
+    assert.deepEqual(
+      new Set(refusals.map(({ reason }) => reason.code)),
+      new Set(["publish_failed"]),
+    );
+    assert.equal((await countStored(setup.admin)).messages, 6_000 - refusals.length);
+  });
+
+  serverTest("a large job goes through the transport", async (setup) => {
+    const { bq, jobs } = await setup.open();
+    await warmUp(bq, jobs);
+    await setup.admin.call("CONFIG", "RESETSTAT");
+    await jobs.publish(EXPORT, { text: "x".repeat(200_000) });
+    // The script of the record would check the queue's type with LLEN before it pushes.
+    assert.equal(await countCalls(setup.admin, "llen"), 0);
+    assert.deepEqual(await countStored(setup.admin), { messages: 1, entries: 2 });
   });
 
   serverTest("a job that a read-only replica has refused is never queued", async (setup) => {

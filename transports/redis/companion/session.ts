@@ -101,6 +101,11 @@ export class Session {
     }
   }
 
+  /** Counts the disconnects of a user's client. */
+  get interruptions(): number {
+    return this.#connection?.interruptions ?? 0;
+  }
+
   /** Reads a section of `INFO` from the server that has the companion's keys. */
   async info(section: string, signal: AbortSignal): Promise<string> {
     const connection = await this.#waitForConnection(signal, undefined);

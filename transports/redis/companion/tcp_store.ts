@@ -61,6 +61,7 @@ export class RedisCompanionStore extends ScriptStore {
     this.#options = options;
     this.#reportsWarnings = reportsWarnings;
     this["~sender"] = ownQueues && {
+      countInterruptions: () => this.#session?.interruptions ?? 0,
       accepts: (transport, message) =>
         !this.#refusesQueues && ownQueues.accepts(transport, message),
       swapAndSend: (...args) => this.#swapAndSend(ownQueues, ...args),

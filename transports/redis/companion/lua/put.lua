@@ -23,6 +23,7 @@
 
 local line_key_count = #KEYS - tonumber(ARGV[#ARGV])
 local lists = { unpack(KEYS, line_key_count + 1) }
+-- The included parts expect only their own keys.
 local KEYS = { unpack(KEYS, 1, line_key_count) }
 
 --@include parts/lines.lua

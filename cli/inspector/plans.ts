@@ -1,7 +1,8 @@
 /**
  * Tracks plans across HTTP requests. A _plan_ is a preview of an operation such as a redrive. One
  * request creates it, the user reviews it, another request starts it, and its page then shows the
- * progress and the final report. Each plan is applied at most once.
+ * progress and the final report. Each plan is applied at most once, and only one plan changes a
+ * queue at a time, because two could both send a message before either has removed it.
  *
  * @module
  */
@@ -83,6 +84,13 @@ export function needsClearTextConsent({ plan, request }: TrackedPlan): boolean {
     !request.form.some(([name, value]) => name === CLEAR_TEXT_FIELD && value === "true");
 }
 
+/** Returns a plan's work queues, and the dead-letter queues that it reads, which may be shared. */
+function queuesOf({ plan, queue, retryOf }: TrackedPlan): Set<string> {
+  if (retryOf === undefined) return new Set([queue, plan.queue]);
+  // A retry can read several dead-letter queues.
+  return new Set([queue, ...Object.keys(plan.targets), ...plan.queue.split(", ")]);
+}
+
 /** The plans of one inspector. Cached plans expire, but a plan is always found while it runs. */
 export class Plans {
   readonly #clock: Clock;
@@ -128,6 +136,7 @@ export class Plans {
         "the plan's page first.";
       throw new HTTPException(409, { message });
     }
+    this.#assertQueuesAreFree(tracked);
     if (this.#running.size >= MAX_RUNNING_PLANS) {
       const message =
         `Cannot start this plan: ${MAX_RUNNING_PLANS} other plans are running. Wait for one to ` +
@@ -152,6 +161,19 @@ export class Plans {
         this.#cache.set(tracked.id, tracked);
       });
     this.#running.set(tracked, completion);
+  }
+
+  /** Throws HTTP 409 if a running plan changes one of this plan's queues. */
+  #assertQueuesAreFree(tracked: TrackedPlan): void {
+    const queues = queuesOf(tracked);
+    for (const other of this.running()) {
+      const [sharedQueue] = queues.intersection(queuesOf(other));
+      if (sharedQueue === undefined) continue;
+      const { done, total } = other.progress!;
+      const message = `Cannot start this plan: another plan is changing '${sharedQueue}', and ` +
+        `has finished ${done} of ${total} messages. Wait for it to finish, or stop it.`;
+      throw new HTTPException(409, { message });
+    }
   }
 
   /**

@@ -35,12 +35,13 @@ import { redact } from "../text/secrets.ts";
 import { unseenText, unsureText } from "../text/words.ts";
 import { Consents } from "./consent.ts";
 import { withWarningListener } from "./filter_warnings.ts";
+import { TimerJobs } from "./job_lookup.ts";
 import { listNewest } from "./newest.ts";
 import type { MessageLocation, Site } from "./site.ts";
 import { searchQueuesForId, tryWithin } from "./tracing.ts";
 import { filterProblem } from "./views/error.ts";
 import type { Html } from "./views/format.ts";
-import { warningList } from "./views/layout.ts";
+import { cachedBrowseResult, warningList } from "./views/layout.ts";
 import { messageDetails, messagePage } from "./views/message.ts";
 import { overviewPage } from "./views/overview.ts";
 import {
@@ -112,6 +113,7 @@ export function addReadRoutes(app: Hono, site: Site): void {
     if (submitted) return c.redirect(atResults(site.link(c.req.param("tab"), query)), 303);
     const where = c.req.query("where")?.trim() ?? "";
     const row = await site.queueStats(place.queue);
+    site.noteOpened(row);
     const newest = tab === "list" && !place.timers && c.req.query("newest") === "true";
     const view = {
       place,
@@ -160,7 +162,12 @@ export function addReadRoutes(app: Hono, site: Site): void {
     // On a broker that cannot peek, a list caches its messages, so opening one needs no receive.
     const cached = c.req.method === "POST" ? undefined : site.recall(place, ref);
     if (cached !== undefined) {
-      return c.html(toPage(messageDetails(site, place, cached, null, showsStored)));
+      const details = messageDetails(site, place, cached.message, null, showsStored);
+      const pageUrl = site.link("message", { ...place, ref, stored: showsStored });
+      // The message may have left its queue since, so the page says when it was last seen.
+      return c.html(
+        toPage(cachedBrowseResult(site, pageUrl, site.receiveWarning!, cached.atMs, details)),
+      );
     }
     return await browseWithConsent(
       c,
@@ -242,7 +249,7 @@ export async function findWithoutReceiving(
 ): Promise<FoundMessage> {
   const message = site.receiveWarningFor(place) === undefined
     ? await findMessage(site, place, ref, {})
-    : site.recall(place, ref);
+    : site.recall(place, ref)?.message;
   if (message !== undefined) return message;
   const text =
     "Cannot show this message: it is not in the inspector's cache, and this broker cannot show " +
@@ -294,9 +301,11 @@ async function renderList(
 ): Promise<Html> {
   // One extra message shows whether there is a next page.
   const max = PAGE_SIZE + 1;
+  const timerJobs = place.timers ? new TimerJobs() : undefined;
   const renderRow = (message: FoundMessage): Html => {
     site.remember(message);
-    return messageRow(site, place, message, canSelectRows(site, place));
+    const jobMark = timerJobs?.jobOf(message).then((job) => timerJobMark(site, job));
+    return messageRow(site, place, message, canSelectRows(site, place), jobMark);
   };
   // Render messages as they arrive, so that fifty large bodies are never in memory together.
   const entries = newest
@@ -310,6 +319,7 @@ async function renderList(
       messagesAt(site, place, { ...browseOptions, where, max, ...(after ? { after } : {}) }, bq),
       (message) => ({ cursor: message.cursor, row: renderRow(message) }),
     );
+  await timerJobs?.load(site, browseOptions.signal);
   const shown = entries.slice(0, PAGE_SIZE);
   const rows = shown.map(({ row }) => row);
   const paging = {
@@ -350,6 +360,7 @@ async function findMessage(
     site.remember(message);
     return message;
   }
+  site.forget({ queue, ref });
   // A fair queue's backlog is in the companion, and a search skips it during an outage.
   const companionError = !place.dead && !place.timers &&
     (await site.stats([place.queue]))[0]!.timersError;

@@ -54,6 +54,12 @@ export interface Depth {
   readonly depth: number;
 }
 
+/** A cached message, and when the broker last showed it. */
+export interface SeenMessage {
+  readonly message: FoundMessage;
+  readonly atMs: number;
+}
+
 /** The query parameters of a link. Empty, false and undefined values are omitted. */
 export type Query = Readonly<Record<string, string | boolean | undefined>>;
 
@@ -88,12 +94,13 @@ export class Site {
   /** The schedules that this inspector has recently removed, by name. */
   readonly removedSchedules: ExpiringCache<Schedule>;
   /** The messages on the cached pages, up to 32 MiB, so that opening one needs no receive either. */
-  readonly #cachedMessages: ExpiringCache<FoundMessage>;
+  readonly #cachedMessages: ExpiringCache<SeenMessage>;
   /**
    * The queues seen in the companion, for a broker that cannot list its queues. None is ever
    * removed, because a queue must stay in the metrics and alerts after its last worker has stopped.
    */
   readonly #discoveredQueues: Set<string> = new Set();
+  readonly #openedQueues: Set<string> = new Set();
   readonly #depthHistory: ExpiringCache<readonly Depth[]>;
 
   constructor(
@@ -185,17 +192,33 @@ export class Site {
   /** Caches a message for `recall`, unless the broker can peek or it is a timer (has `dueAtMs`). */
   remember(message: FoundMessage): void {
     if (this.receiveWarning === undefined || "dueAtMs" in message) return;
-    this.#cachedMessages.set(`${message.ref} ${message.queue}`, message, message.body.length);
+    const seen = { message, atMs: this.now() };
+    this.#cachedMessages.set(`${message.ref} ${message.queue}`, seen, message.body.length);
   }
 
   /** Returns a message that `remember` cached, or undefined if it is not in the cache. */
-  recall(place: MessageLocation, ref: string): FoundMessage | undefined {
+  recall(place: MessageLocation, ref: string): SeenMessage | undefined {
     return place.timers ? undefined : this.#cachedMessages.get(`${ref} ${this.nameOf(place)}`);
   }
 
   /** Removes a message from the cache that `recall` reads. */
-  forget(message: FoundMessage): void {
+  forget(message: Pick<FoundMessage, "ref" | "queue">): void {
     this.#cachedMessages.delete(`${message.ref} ${message.queue}`);
+  }
+
+  /** Empties the cache that `recall` reads. */
+  forgetAll(): void {
+    this.#cachedMessages.clear();
+  }
+
+  /** Records that a queue's page was opened, so that searches include the queue if it exists. */
+  noteOpened({ queue, missing, error, deadLetters }: QueueStats): void {
+    if ((!missing && error === undefined) || deadLetters) this.#openedQueues.add(queue);
+  }
+
+  /** Returns the queues of the overview and the opened ones, for a broker that cannot list them. */
+  async knownQueues(): Promise<string[]> {
+    return [...new Set([...await this.#discoverQueues(), ...this.#openedQueues])];
   }
 
   /** Removes a warning's "nearest name" hint if it names a queue that this inspector must hide. */

@@ -14,18 +14,19 @@
 
 import { BabelQueueError } from "@bq/core";
 import {
-  findJob,
   findMessages,
   type FindOptions,
   type FindResult,
   hasCompanion,
   type JobDetails,
+  type SearchGap,
 } from "@bq/core/operations";
 import type { Hono } from "hono";
 import { html } from "hono/html";
 import { HTTPException } from "hono/http-exception";
-import { spellingsOf } from "../text/search_words.ts";
+import { spellingsOf, withoutQuotes } from "../text/search_words.ts";
 import { ExpiringCache } from "./cache.ts";
+import { findJobForPage } from "./job_lookup.ts";
 import type { Site } from "./site.ts";
 import type { Html } from "./views/format.ts";
 import { jobStatusPage } from "./views/job_status.ts";
@@ -39,6 +40,14 @@ const RESULT_WAIT_MS = 2_000;
 const ABANDON_AFTER_MS = 60_000;
 
 const MAX_CACHED_SEARCHES = 20;
+
+const UNLISTED_QUEUES: SearchGap = {
+  kind: "queue",
+  queue: null,
+  reason: "hidden",
+  text: "this broker cannot list its queues. Open a queue's page and search again, or name the " +
+    "queues when you start the inspector",
+};
 
 /** A running or finished search. */
 interface Search {
@@ -129,18 +138,22 @@ export function addTraceRoutes(app: Hono, site: Site): void {
  */
 async function tryFindJob(site: Site, id: string): Promise<JobDetails | undefined> {
   if (!hasCompanion(site.bq)) return undefined;
-  const { queues } = site.options;
   const job = await tryWithin(
     site,
     RESULT_WAIT_MS,
-    (signal) => findJob(site.bq, id, { allParts: true, queues, signal }),
+    async (signal) => {
+      for (const spelling of new Set([id, withoutQuotes(id)])) {
+        const job = await findJobForPage(site, spelling, signal);
+        if (job) return job;
+      }
+    },
   );
   return job?.queue === null ? undefined : job;
 }
 
 /**
  * Searches this inspector's queues for an id. If none are configured and the broker cannot list its
- * queues, searches `fallbackQueue` and the client's own queue.
+ * queues, searches `fallbackQueue` and those that the inspector knows, and reports the rest as a gap.
  */
 export async function searchQueuesForId(
   site: Site,
@@ -157,8 +170,9 @@ export async function searchQueuesForId(
   } catch (error) {
     const isUnsupported = error instanceof BabelQueueError && error.code === "unsupported";
     if (!isUnsupported || site.options.queues) throw error;
-    const queues = [fallbackQueue || [], site.bq.internals.queue].flat();
-    return await findMessages(site.bq, spellingsOf(id), { ...options, queues });
+    const queues = [...new Set([fallbackQueue || [], await site.knownQueues()].flat())];
+    const result = await findMessages(site.bq, spellingsOf(id), { ...options, queues });
+    return { ...result, gaps: [...result.gaps, UNLISTED_QUEUES] };
   }
 }
 

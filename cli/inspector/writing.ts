@@ -185,7 +185,10 @@ export function addPlanRoutes(app: Hono, site: Site): void {
     }
     site.plans.start(trackedPlan, rate);
     // The plan is about to remove these messages, so their cached copies must not be shown again.
-    for (const message of trackedPlan.plan.sample) site.forget(message);
+    // A plan names only the messages of its sample.
+    const { sample, count } = trackedPlan.plan;
+    if (count > sample.length) site.forgetAll();
+    for (const message of sample) site.forget(message);
     site.cachedPages.clear();
     return c.redirect(site.link("job", { id: trackedPlan.id }), 303);
   });

@@ -28,9 +28,16 @@ const PARTIAL_ID = /^[0-9a-f]{8}(?:-[0-9a-f-]{0,26})?$|…|\.{3}/i;
 /** The heading of a page that an outage of the companion has left without a result. */
 export const COMPANION_DOWN: string = "The companion store cannot be reached";
 
-/** Returns the ids to search for. Some tools print a UUID in upper case. */
+/** Removes the quotes, and any comma after them, from an id that was copied from a log or JSON. */
+export function withoutQuotes(id: string): string {
+  return /^["'`“‘](.+)["'`”’],?$/.exec(id)?.[1] ?? id;
+}
+
+/** Returns the ids to search for. Some tools print an id in quotes, or a UUID in upper case. */
 export function spellingsOf(id: string): string[] {
-  return UUID.test(id) ? [...new Set([id, id.toLowerCase(), id.toUpperCase()])] : [id];
+  const bareId = withoutQuotes(id);
+  const otherCases = UUID.test(bareId) ? [bareId.toLowerCase(), bareId.toUpperCase()] : [];
+  return [...new Set([id, bareId, ...otherCases])];
 }
 
 /** Explains a search without matches. Only a complete search suggests a handled message. */
@@ -41,7 +48,7 @@ export function noMatchWords(id: string, { gaps }: FindResult): { title: string;
       "handler. Search again when the companion is back.";
     return { title: COMPANION_DOWN, text };
   }
-  if (PARTIAL_ID.test(id)) {
+  if (PARTIAL_ID.test(withoutQuotes(id))) {
     const text = "This looks like part of an id, and a search matches only whole ids. Open the " +
       "message to copy its whole id.";
     return { title: "Enter the whole id", text };
@@ -69,10 +76,13 @@ function groupBy<T>(items: readonly T[], keyOf: (item: T) => string): T[][] {
   return [...new Set(items.map(keyOf))].map((key) => items.filter((item) => keyOf(item) === key));
 }
 
-/** Names places of one kind. `queue` is null for timers and handlers, which span all queues. */
+/**
+ * Names places of one kind. `queue` is null for timers and handlers, which span all queues,
+ * and for the queues that a broker cannot list.
+ */
 function describePlaces(places: readonly Place[]): string {
   const { kind, queue } = places[0]!;
-  if (queue === null) return `the ${PLACE_NOUNS[kind]}`;
+  if (queue === null) return kind === "queue" ? "all other queues" : `the ${PLACE_NOUNS[kind]}`;
   const names = places.slice(0, MAX_NAMES).map((place) => `'${place.queue}'`).join(", ");
   const more = places.length > MAX_NAMES ? ` and ${number(places.length - MAX_NAMES)} more` : "";
   return `the ${PLACE_NOUNS[kind]}${places.length > 1 ? "s" : ""} ${names}${more}`;

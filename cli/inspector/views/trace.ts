@@ -113,7 +113,7 @@ function findListPlace(
 ): MessageLocation {
   if (isTimer(message)) return { queue: message.queue, dead: false, timers: true };
   const workQueue = [...searched, ...gaps].find(({ kind, queue }) =>
-    kind === "queue" && site.nameOf({ queue: queue!, dead: true }) === message.queue
+    kind === "queue" && queue !== null && site.nameOf({ queue, dead: true }) === message.queue
   );
   return { queue: workQueue?.queue ?? message.queue, dead: workQueue !== undefined };
 }

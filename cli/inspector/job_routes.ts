@@ -7,7 +7,6 @@
 
 import {
   cancelJob,
-  findJob,
   hasCompanion,
   type JobDetails,
   listJobs,
@@ -19,6 +18,7 @@ import { HTTPException } from "hono/http-exception";
 import { withCompanionHint } from "../text/companion_hint.ts";
 import { isUnfinished, JOB_STATES, NO_RECORD } from "../text/job_words.ts";
 import { readForm } from "./form.ts";
+import { findJobForPage } from "./job_lookup.ts";
 import { beforeChange, duringChange } from "./outage.ts";
 import { type RetryScope, TRIAL_SIZE } from "./plans.ts";
 import type { Site } from "./site.ts";
@@ -37,7 +37,9 @@ export function addJobRoutes(app: Hono, site: Site): void {
   app.get("/jobs", async (c) => {
     if (!hasCompanion(bq)) return c.html(jobsWithoutCompanion(site));
     if (c.req.query("id") !== undefined) {
-      return c.html(jobStatusPage(site, await requireJob(c, site), c.req.query("page")));
+      const readsLargeParts = c.req.query("parts") === "all";
+      const job = await requireJob(c, site, readsLargeParts);
+      return c.html(jobStatusPage(site, job, c.req.query("page"), readsLargeParts));
     }
     const [stateName, urn, after] = ["state", "urn", "after"].map((name) =>
       c.req.query(name)?.trim() || undefined
@@ -97,7 +99,7 @@ export function addJobRoutes(app: Hono, site: Site): void {
   });
 
   app.get("/cancel", requireWrite(site), async (c) => {
-    const job = await beforeChange("cancel the job", requireJob(c, site));
+    const job = await beforeChange("cancel the job", requireStartedJob(c, site));
     // The dry run throws if an unfinished part of the job is in a queue outside `queues`.
     await beforeChange("cancel the job", cancelJob(bq, job.id, { queues, dryRun: true }));
     if (isUnfinished(job)) return c.html(cancelPage(site, job));
@@ -106,7 +108,7 @@ export function addJobRoutes(app: Hono, site: Site): void {
   });
 
   app.post("/cancel", requireWrite(site), async (c) => {
-    const { id } = await beforeChange("cancel the job", requireJob(c, site));
+    const { id } = await beforeChange("cancel the job", requireStartedJob(c, site));
     const isCancelled = await duringChange("cancel the job", cancelJob(bq, id, { queues }));
     // If the job had finished, `GET /cancel` says so.
     return c.redirect(site.link(isCancelled ? "jobs" : "cancel", { id }), 303);
@@ -130,12 +132,24 @@ async function readRetryScope(c: Context, site: Site): Promise<RetryScope> {
   return { id };
 }
 
+/** Like `requireJob`, for a cancel, which cannot reach a job that is still in the outbox. */
+async function requireStartedJob(c: Context, site: Site): Promise<JobDetails> {
+  const job = await requireJob(c, site);
+  if (job.outboxRow === undefined) return job;
+  const message = `Cannot cancel the job '${job.id}': it is still in the outbox. ` +
+    "Use jobs.cancel() in your application.";
+  throw new HTTPException(409, { message });
+}
+
 /** Loads the job that the request's `id` names. Only this inspector's queues are considered. */
-async function requireJob(c: Context, site: Site): Promise<JobDetails> {
-  const { bq, options: { queues } } = site;
+async function requireJob(
+  c: Context,
+  site: Site,
+  readsLargeParts: boolean = false,
+): Promise<JobDetails> {
   const id = c.req.query("id");
   if (!id) throw new HTTPException(400, { message: "Cannot find a job: no id was given." });
-  const job = await findJob(bq, id, { queues, allParts: true, signal: c.req.raw.signal });
+  const job = await findJobForPage(site, id, c.req.raw.signal, readsLargeParts);
   if (job !== undefined) return job;
   const message = withCompanionHint(site, `Cannot find the job '${id}': ${NO_RECORD}.`);
   throw new HTTPException(404, { message });

@@ -5,6 +5,7 @@
  */
 
 import type { JsonObject } from "@bq/core";
+import type { OutboxWriterStore } from "@bq/core/outbox";
 import {
   callable,
   checkOptions,
@@ -54,6 +55,8 @@ export interface InspectorOptions {
   readonly hosts?: readonly string[];
   /** Names this broker on every page, optionally with a colour: `staging` or `production:red`. */
   readonly label?: string | undefined;
+  /** Your outbox store. With it, a job that still waits in the outbox is found by its id. */
+  readonly outbox?: OutboxWriterStore | undefined;
   /** Validates edited data before it is republished. Throw to reject the edit. */
   check?(urn: string, data: JsonObject): unknown;
 }
@@ -81,6 +84,10 @@ const OPTION_CHECKS: Readonly<Record<string, OptionCheck>> = {
     matching(/^[\w.-]+$/, "a name such as 'ops.example.com', without a scheme or port"),
   ),
   label: checkLabel,
+  outbox: (name, value) => {
+    if (typeof Object(value).save === "function") return;
+    refuseOption(name, value, "an outbox store, such as postgresStore(pool)");
+  },
   check: callable,
 };
 

@@ -42,6 +42,7 @@ import { searchQueuesForId, tryWithin } from "./tracing.ts";
 import { filterProblem } from "./views/error.ts";
 import type { Html } from "./views/format.ts";
 import { cachedBrowseResult, warningList } from "./views/layout.ts";
+import { timerJobMark } from "./views/job_timer.ts";
 import { messageDetails, messagePage } from "./views/message.ts";
 import { overviewPage } from "./views/overview.ts";
 import {

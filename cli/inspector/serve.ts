@@ -28,7 +28,7 @@ import { Site } from "./site.ts";
 
 /** Where the inspector listens, and what it allows. */
 export interface ServeOptions
-  extends Pick<InspectorOptions, "write" | "queues" | "check" | "hosts" | "label"> {
+  extends Pick<InspectorOptions, "write" | "queues" | "check" | "hosts" | "label" | "outbox"> {
   /**
    * The port to listen on. 0 picks a free port.
    *

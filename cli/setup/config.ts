@@ -50,7 +50,7 @@ export interface Config {
    * side effects. Workers verify the signature with `replayGuard`.
    */
   readonly bypass?: SignedBypassOptions;
-  /** The application's outbox store, from which `erase` deletes a customer's rows. */
+  /** The application's outbox store, where `erase` deletes rows and `serve` finds jobs. */
   readonly outbox?: OutboxWriterStore;
   /** The application's plugins, in the order in which it uses them. */
   readonly plugins?: readonly (Plugin | Middleware)[];

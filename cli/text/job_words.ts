@@ -86,6 +86,13 @@ export function wasDropped({ state, error }: FoundJob): boolean {
   return state === "failed" && error?.message === "An operator has dropped its message";
 }
 
+/** Returns true if a parent failed because of a part, and no part is failed any more. */
+export function hasOutdatedPartError({ id, state, parts, error }: FoundJob): boolean {
+  if (state !== "failed" || parts?.failed !== 0 || error === undefined) return false;
+  return error.message.startsWith(`Cannot run job '${id}': its part `) &&
+    error.message.includes("' has failed") && error.message.includes(". Retry the job");
+}
+
 /** Returns true if a retry has something to run: the job itself, or its failed parts. */
 export function canRetry(job: JobDetails): boolean {
   if (job.state === "failed") return !wasDropped(job);
@@ -95,9 +102,14 @@ export function canRetry(job: JobDetails): boolean {
 }
 
 /** Describes how many of a job's parts have ended, and how; undefined if it has no parts. */
-export function partCounts({ parts, cancelledPartCount }: JobDetails): string | undefined {
+export function partCounts({ state, parts, cancelledPartCount }: JobDetails): string | undefined {
   if (parts === undefined) return undefined;
   const failed = parts.failed ? `, ${number(parts.failed)} failed` : "";
+  // A cancelled parent stops counting, and cancels every part that had not ended.
+  if (state === "cancelled" && parts.ended < parts.total) {
+    const count = cancelledPartCount ?? parts.total - parts.ended;
+    return `${number(count)} of ${number(parts.total)} parts cancelled${failed}`;
+  }
   const cancelled = cancelledPartCount ? `, ${number(cancelledPartCount)} cancelled` : "";
   return `${number(parts.ended)} of ${number(parts.total)} parts finished${failed}${cancelled}`;
 }
@@ -121,7 +133,22 @@ export function progressOf({ progress, lastProgress }: JobDetails): string | und
 }
 
 /** Describes what cancelling the job would do. */
-export function cancelEffect({ state, parts }: FoundJob): string {
+export function cancelEffect(job: JobDetails): string {
+  return [effectOnJob(job), effectOnParent(job)].filter(Boolean).join(" ");
+}
+
+function effectOnParent({ parentId, parentFate }: JobDetails): string | undefined {
+  if (parentFate === undefined) return undefined;
+  const parent = parentId === undefined ? "a job outside the allowed queues" : `'${parentId}'`;
+  const start = parentFate === "starts"
+    ? `It is the last unfinished part of ${parent}, which will then start immediately.`
+    : `It is a part of ${parent}, which will still start when it has nothing else to wait for.`;
+  return `${start} That parent runs without this part if its handler has 'allowFailedParts'. ` +
+    "Otherwise it fails, and its message becomes a dead letter. To prevent both, cancel the " +
+    "parent instead.";
+}
+
+function effectOnJob({ state, parts }: FoundJob): string {
   const unfinishedParts = parts ? parts.total - parts.ended : 0;
   const jobEffect = state === "running"
     ? "The handler's signal will be aborted. Work that is already done will not be rolled back."

@@ -134,6 +134,16 @@ export function endedFlagsOf({ bits }: Group): (index: number) => boolean {
   return (index) => hasBit(endedBits, index);
 }
 
+/**
+ * Returns a function that says whether the parent has counted the part at an index as done or
+ * cancelled. A group that has no count of failures cannot tell, and so has no such part.
+ */
+export function endedWithoutFailureFlagsOf(group: Group): (index: number) => boolean {
+  const hasEnded = endedFlagsOf(group);
+  const failedBits = fromBase64(group.failedBits ?? "")!;
+  return (index) => group.failed !== undefined && hasEnded(index) && !hasBit(failedBits, index);
+}
+
 type PartChange = readonly [id: string, state: JobState, receivedFrom?: string | undefined];
 
 /** The changes of one parent's parts that share a write. `stored` settles when that write does. */

@@ -381,6 +381,7 @@ export class JobRun implements MessageOfJob {
     const progress = ownProgress ? ownProgress.value : progressOfThisAttempt;
     const isLastProgressObsolete = progress !== undefined || change.state === "done";
     const updatedAtMs = this.#records.now();
+    const cappedDelayMs = Math.ceil(Math.min(delayMs, MAX_DELAY_MS));
     const changedRecord = {
       ...keptFields,
       ...change,
@@ -391,11 +392,12 @@ export class JobRun implements MessageOfJob {
       progress,
       lastProgress: isLastProgressObsolete ? undefined : resumePoint,
       progressCreatedAt: ownProgress ? this.createdAtMs : keptFields.progressCreatedAt,
+      retryAtMs: change.state === "retrying" ? updatedAtMs + cappedDelayMs : undefined,
       updatedAtMs,
     };
     // Listings read records in the order of their expiry, so only a long delay is added to it.
     const isLongDelay = UNFINISHED_RETENTION_MS - delayMs < MIN_RETENTION_WHEN_DUE_MS;
-    const addedMs = isLongDelay ? Math.ceil(Math.min(delayMs, MAX_DELAY_MS)) : 0;
+    const addedMs = isLongDelay ? cappedDelayMs : 0;
     const recordWhenDue = { ...changedRecord, updatedAtMs: updatedAtMs + addedMs };
     return { ...changedRecord, ...lifetimeOf(recordWhenDue, this.#retention) };
   }

@@ -86,6 +86,8 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly wasSkipped?: true | undefined;
   /** For a failed job: from this time on, its id counts as unused. See `holdsId`. */
   readonly freesIdAtMs?: number | undefined;
+  /** For a retrying job: when its backoff ends. Jitter can bring the next attempt forward. */
+  readonly retryAtMs?: number | undefined;
   /** The last progress of an earlier attempt. It is kept until new progress is reported. */
   readonly lastProgress?: unknown;
   /**

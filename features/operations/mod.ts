@@ -103,7 +103,7 @@ export type { Finding } from "../../transports/kit/transport.ts";
 export type { FoundJob } from "./model/job_records.ts";
 export { jobQueueHints } from "./reading/job_queues.ts";
 export { type JobSearch, searchJobs } from "./changing/job_search.ts";
-export { cancelJob, findJob, type JobDetails, listJobs } from "./changing/jobs.ts";
+export { cancelJob, findJob, findJobs, type JobDetails, listJobs } from "./changing/jobs.ts";
 export { planRetryJobs } from "./changing/retry_jobs.ts";
 export { planErase } from "./changing/erase/plan.ts";
 export type {

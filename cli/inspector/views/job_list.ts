@@ -160,6 +160,11 @@ function ageOrDueTime({ sinceMs, dueAtMs }: JobDetails, nowMs: number): Html | s
   return duration(sinceMs === undefined ? null : nowMs - sinceMs);
 }
 
+function nextAttempt({ dueAtMs }: JobDetails, nowMs: number): Html | undefined {
+  if (dueAtMs === undefined) return undefined;
+  return html`<p class="quiet">next due ${due(dueAtMs, nowMs)}</p>`;
+}
+
 function renderJobTable(
   site: Site,
   title: string,
@@ -173,7 +178,7 @@ function renderJobTable(
     showsErrors
       ? html`
         <td data-label="Error">${jobError(job) ?? "–"}</td>
-        <td data-label="Attempt">${formatCount(job.attempt)}</td>
+        <td data-label="Attempt">${formatCount(job.attempt)}${nextAttempt(job, nowMs)}</td>
       `
       : html`
         <td data-label="Progress">${displayText(jobProgress(job) ?? "–", 80)}</td>

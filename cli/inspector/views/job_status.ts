@@ -11,6 +11,7 @@ import {
   cancelEffect,
   canRetry,
   filterOf,
+  hasOutdatedPartError,
   isUnfinished,
   otherPartsLabel,
   partCounts,
@@ -26,6 +27,7 @@ import {
   displayText,
   due,
   duration,
+  errorText,
   formatCount,
   formatDate,
   type Html,
@@ -47,6 +49,10 @@ const CHIP_CLASSES: Readonly<Record<JobDetails["state"], string>> = {
 /** Each refresh reads a job's parts, so a job with more parts than this refreshes less often. */
 const MAX_PARTS_FOR_FAST_REFRESH = 500;
 
+const IN_OUTBOX =
+  "The job is committed, and waits in the outbox until a relay starts it. If this " +
+  "lasts, check that an OutboxRelay runs on its table, with a client that has Jobs.";
+
 /** Renders a job's state as a coloured badge, which the stylesheet calls a chip. */
 export function jobChip({ state }: JobDetails): Html {
   return html`<span class="chip ${CHIP_CLASSES[state]}">${state}</span>`;
@@ -66,33 +72,44 @@ export function jobHeader(site: Site, { id, urn, queue }: JobDetails): Html {
 
 /**
  * Renders a job's page, which refreshes itself if the job is unfinished. `job` must have been read
- * with `allParts`, and `page` selects a page of those parts.
+ * with `allParts`, and `page` selects a page of those parts. `readsLargeParts` is kept in the
+ * page's links.
  */
-export function jobStatusPage(site: Site, job: JobDetails, page?: string): Html {
-  const { id, urn, queue, sinceMs, dueAtMs, worker, attempt, parentId, parts } = job;
+export function jobStatusPage(
+  site: Site,
+  job: JobDetails,
+  page?: string,
+  readsLargeParts: boolean = false,
+): Html {
+  const { id, urn, queue, sinceMs, worker, attempt, parentId, parts, outboxRow } = job;
+  const pageUrl = (page: string | undefined): string =>
+    site.link("jobs", { id, page, parts: readsLargeParts ? "all" : undefined });
   const progress = progressOf(job);
   const nowMs = site.now();
   const link = (text: string, href: string): Html =>
     html`<a href="${href}">${displayText(text)}</a>`;
   const details = factList([
     ["State", html`${jobChip(job)}${sinceMs !== undefined && ` for ${duration(nowMs - sinceMs)}`}`],
+    ["Outbox", outboxRow && IN_OUTBOX],
     [
-      "Due",
-      dueAtMs === undefined ? undefined : html`${formatDate(dueAtMs)}, ${due(dueAtMs, nowMs)}`,
+      "Relay's error",
+      outboxRow?.lastError ? errorText({ message: outboxRow.lastError }, 500) : undefined,
     ],
+    [job.state === "retrying" ? "Next attempt" : "Due", dueTime(job, nowMs)],
     ["URN", urn && html`<code>${displayText(urn)}</code>`],
     ["Queue", queue === null ? undefined : link(queue, site.link("messages", { queue }))],
     ["Worker", worker && link(worker, site.link("workers", { queue: queue! }))],
     ["Attempt", attempt > 0 ? formatCount(attempt) : undefined],
     ["Updated", ago(job.updatedAtMs, nowMs)],
     ["Progress", progress && html`<code>${displayText(progress, 1_000)}</code>`],
+    ["Result", job.isResultEncrypted && "[encrypted]"],
     ["Parts", partCounts(job)],
     ["Part of", parentId && link(parentId, site.link("jobs", { id: parentId }))],
     ["Error", jobError(job)],
     [job.state === "failed" ? "To retry it" : "To retry its parts", retryCommand(site, job)],
     ["To run it", wasDropped(job) ? "Publish it again. A drop leaves no dead letter." : undefined],
   ]);
-  const cancelButton = site.options.write === true && isUnfinished(job) &&
+  const cancelButton = site.options.write === true && isUnfinished(job) && !outboxRow &&
     html`<a class="button risky" href="${site.link("cancel", { id })}">Cancel job</a>`;
   const searchUrl = site.link("trace", { id, queue: queue ?? undefined, messages: true });
   const content = html`
@@ -110,21 +127,40 @@ export function jobStatusPage(site: Site, job: JobDetails, page?: string): Html 
     </div>
     <div id="job" data-live>
       <section class="card">${details}</section>
-      ${partsTable(site, job, page)}
+      ${partsTable(site, job, page, pageUrl)}
+      ${unreadPartsNote(site, job)}
     </div>
   `;
-  const everyMs = (parts?.total ?? 0) > MAX_PARTS_FOR_FAST_REFRESH ? 15_000 : 2_000;
+  const isCostly = readsLargeParts || (parts?.total ?? 0) > MAX_PARTS_FOR_FAST_REFRESH;
+  const everyMs = isCostly ? 15_000 : 2_000;
   const parents = [["Jobs", site.link("jobs")] as const];
   return layout(site, {
     title: "Job",
     parents,
-    ...(isUnfinished(job) && { live: { everyMs, from: site.link("jobs", { id, page }) } }),
+    ...(isUnfinished(job) && { live: { everyMs, from: pageUrl(page) } }),
   }, content);
+}
+
+function dueTime({ state, dueAtMs }: JobDetails, nowMs: number): Html | undefined {
+  if (dueAtMs === undefined) return undefined;
+  const jitterNote = state === "retrying" && dueAtMs > nowMs && " (jitter can make it earlier)";
+  return html`${formatDate(dueAtMs)}, ${due(dueAtMs, nowMs)}${jitterNote}`;
+}
+
+function unreadPartsNote(site: Site, { id, unreadPartCount }: JobDetails): Html | undefined {
+  if (unreadPartCount === undefined) return undefined;
+  const text =
+    `Because results are large, this page has not read ${
+      countWithNoun(unreadPartCount, "finished part")
+    }. ` +
+    "None of them has failed, but some may be cancelled or have parts of their own.";
+  const href = site.link("jobs", { id, parts: "all" });
+  return html`<p class="notice"><span>${text}</span><a href="${href}">Read all parts</a></p>`;
 }
 
 /** Renders the page that asks the user to confirm cancelling a job. */
 export function cancelPage(site: Site, job: JobDetails): Html {
-  const { id, urn, state, queue } = job;
+  const { id, urn, state, queue, parentId } = job;
   const backUrl = site.link("jobs", { id });
   const content = html`
     <div class="heading">
@@ -140,6 +176,8 @@ export function cancelPage(site: Site, job: JobDetails): Html {
       <div class="actions">
         <button class="button danger">Cancel the job</button>
         <a class="button" href="${backUrl}">Keep it</a>
+        ${parentId &&
+          html`<a class="button" href="${site.link("jobs", { id: parentId })}">Open the parent</a>`}
       </div>
     </form>
   `;
@@ -148,7 +186,11 @@ export function cancelPage(site: Site, job: JobDetails): Html {
 }
 
 /** Renders a job's last error and its causes, if it has an error. */
-export function jobError({ error, cause }: JobDetails): Html | undefined {
+export function jobError(job: JobDetails): Html | undefined {
+  const { error, cause } = job;
+  if (hasOutdatedPartError(job)) {
+    return failure("Its failed parts have since been retried. This job itself needs a retry.", []);
+  }
   return error && failure(`${error.name}: ${error.message}`, cause ? [cause] : []);
 }
 
@@ -179,10 +221,11 @@ function partsTable(
   site: Site,
   job: JobDetails,
   page: string | undefined,
+  pageUrl: (page: string) => string,
 ): Html | undefined {
-  const { id, failedParts = [], cancelledParts = [], otherParts = [] } = job;
-  const pageUrl = (page: string): string => `${site.link("jobs", { id, page })}#parts`;
-  const { items, pager } = paged([...failedParts, ...cancelledParts, ...otherParts], page, pageUrl);
+  const { failedParts = [], cancelledParts = [], otherParts = [] } = job;
+  const linkTo = (page: string): string => `${pageUrl(page)}#parts`;
+  const { items, pager } = paged([...failedParts, ...cancelledParts, ...otherParts], page, linkTo);
   if (items.length === 0) return undefined;
   // A failed part may be counted but not listed, if it has expired or is on a hidden queue.
   const failedCount = Math.max(failedParts.length, job.parts?.failed ?? 0);

@@ -100,7 +100,7 @@ export function queuePage(
   `;
   const page = html`
     <div class="heading"><h1>${displayText(queue)}</h1>${liveToggle()}</div>
-    ${statusList(row)}
+    ${statusList(site, row)}
     ${row.error && html`<p class="notice bad">${errorText(row.error, 500)}</p>`}
     <div class="compact">${tiles([row], depthTile)}</div>
     ${hasCompanion(site.bq) && activity(site, row, view.minutes)}
@@ -322,6 +322,7 @@ export function messageRow(
   place: MessageLocation,
   message: FoundMessage,
   isSelectable = false,
+  jobMark?: Html,
 ): Html {
   const { body, data, deadLetter, ref } = message;
   const preview = data === null
@@ -341,6 +342,7 @@ export function messageRow(
         <div class="pick">${isSelectable && checkbox}<div>
         <a class="title" href="${site.link("message", { ...place, ref })}">${titleOf(message)}</a>
         ${shortId(message.id)}
+        ${jobMark}
         ${failureOf(message)}
         <p class="quiet line"><code>${preview}</code></p>
         </div></div>

@@ -11,12 +11,13 @@
 import { BabelQueueError } from "../../../core/errors.ts";
 import { asError } from "../../../core/thrown.ts";
 import { abortSignal, checkOptions, flag, text } from "../../../internal/util/option_checks.ts";
+import type { OutboxWriterStore } from "../../../outbox/mod.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
 import { findInPieces } from "../../companion/store/find_pieces.ts";
 import { readWorkerRows } from "../../companion/workers/reports.ts";
 import { cancelJob as cancel } from "../../jobs/cancelling.ts";
-import { Groups, partIdsIn } from "../../jobs/groups.ts";
+import { endedWithoutFailureFlagsOf, Groups, partIdsIn } from "../../jobs/groups.ts";
 import {
   decodeRecord,
   DEFAULT_KEEP_MS,
@@ -26,16 +27,19 @@ import {
   recordIdOf,
 } from "../../jobs/record_format.ts";
 import { Records, type StoredEntry } from "../../jobs/record_store.ts";
+import { Sealed } from "../../jobs/sealed.ts";
 import { createUrnMatcher } from "../filter/term.ts";
 import { requireClient } from "../model/client_of.ts";
 import type { TraceOptions } from "../reading/find.ts";
 import { type FoundJob, foundJobOf, hideIfSealed, isInQueues } from "../model/job_records.ts";
 import { earliestRunningExpiry, END_MS, JobScan } from "../reading/job_scan.ts";
 import { dueTimesOf, waitsSince } from "../reading/job_times.ts";
+import { findWaitingRow, outboxStore, type WaitingRow } from "../reading/outbox_jobs.ts";
 import { queueList } from "../reading/queues.ts";
 import { untilAborted } from "../reading/timers.ts";
 import { workersIn } from "../reading/workers.ts";
 import { DROPPED_ERROR } from "./dropped_jobs.ts";
+import { findWaitingAncestors } from "./waiting_ancestors.ts";
 
 /**
  * A job's status, with details from its worker, its parent and its parts.
@@ -51,20 +55,31 @@ export interface JobDetails extends FoundJob {
   readonly lastProgress?: unknown;
   /** When the job began to wait, or to run if its worker reports that. In Unix milliseconds. */
   readonly sinceMs?: number;
-  /** For a job that is still delayed: when it is due, in Unix milliseconds. */
+  /**
+   * For a job that is still delayed: when it is due, in Unix milliseconds. For a retrying job: when
+   * its backoff ends, unless jitter has shortened it.
+   */
   readonly dueAtMs?: number;
   /** The name of the worker that reports running the job. */
   readonly worker?: string;
-  /** The id of the parent job, if this job is a part. Only `findJob` sets it. */
+  /** True if the job has a result, and that is stored encrypted. */
+  readonly isResultEncrypted?: true;
+  /** Set if the job still waits in the outbox. `lastError` is the relay's, or `""`. */
+  readonly outboxRow?: { readonly lastError: string };
+  /** The id of the parent job, if this job is a part. Only `findJob` and `findJobs` set it. */
   readonly parentId?: string;
+  /**
+   * For an unfinished part whose parent waits: whether that parent starts as soon as this part
+   * ends, or waits for other parts or its own delay. Only `findJob` sets it.
+   */
+  readonly parentFate?: "starts" | "waits";
+  /** The number of done or cancelled parts that `findJob` left unread for `skipLargeParts`. */
+  readonly unreadPartCount?: number;
   /** For a failed part: the topmost failed job above it that can be retried. Set by `findJob`. */
   readonly failedAncestorId?: string;
   /** The first 50 failed parts, if this job has parts. Only `findJob` sets it. */
   readonly failedParts?: readonly JobDetails[];
-  /**
-   * The first 50 cancelled parts, if there are any and this job is not cancelled itself. Only
-   * `findJob` sets it.
-   */
+  /** The first 50 cancelled parts, if there are any. Only `findJob` sets it. */
   readonly cancelledParts?: readonly JobDetails[];
   /** The number of cancelled parts. It is set together with `cancelledParts`. */
   readonly cancelledPartCount?: number;
@@ -85,6 +100,9 @@ const OPTION_CHECKS = { queues: queueList, signal: abortSignal };
 /** Maximum number of records that the second scan of `scanActiveJobs` checks for stuck jobs. */
 const MAX_OLDER_RECORDS = 2_000;
 const MAX_LISTED_PARTS = 50;
+/** With `skipLargeParts`, records above the first size may add up to the second. */
+const LARGE_RECORD_BYTES = 4_096;
+const MAX_BYTES_OF_LARGE_PARTS = 2 * 1_048_576;
 
 /**
  * Lists the jobs that are running or waiting for their parts.
@@ -135,16 +153,22 @@ export async function listJobs(
  * @param bq A client with a companion.
  * @param id The id of the job.
  * @param options `queues` hides jobs on other queues, including the job's parent and parts.
- *   `allParts` lifts the limit of 50 parts in each list.
+ *   `allParts` lifts the limit of 50 parts in each list. `skipLargeParts` stops reading finished
+ *   parts after a few MiB of results. With `outbox`, a job that waits there is found too.
  * @returns The job, or undefined if it has no record or is hidden.
  * @internal Exported for the packages of this library.
  */
 export async function findJob(
   bq: BabelQueue,
   id: string,
-  options: Pick<TraceOptions, "queues" | "signal"> & { readonly allParts?: boolean } = {},
+  options: Pick<TraceOptions, "queues" | "signal"> & {
+    readonly allParts?: boolean;
+    readonly skipLargeParts?: boolean;
+    readonly outbox?: OutboxWriterStore | undefined;
+  } = {},
 ): Promise<JobDetails | undefined> {
-  const { queues, signal, allParts } = checkOptions(options, { ...OPTION_CHECKS, allParts: flag });
+  const checks = { ...OPTION_CHECKS, allParts: flag, skipLargeParts: flag, outbox: outboxStore };
+  const { queues, signal, allParts, skipLargeParts, outbox } = checkOptions(options, checks);
   text("id", id);
   const records = new Records(await linkOf(requireClient(bq)));
   const readVisible = async (id: string | undefined): Promise<JobRecord | undefined> => {
@@ -153,7 +177,17 @@ export async function findJob(
     }
     return undefined;
   };
-  const record = await readVisible(id);
+  let record = await readVisible(id);
+  if (outbox && (record === undefined || isFinal(record.state))) {
+    const row = await untilAborted(findWaitingRow(records, outbox, id), signal).catch((error) => {
+      // A finished job can still be shown while the outbox's database is down.
+      if (record === undefined) throw error;
+      return undefined;
+    });
+    if (row && isInQueues(queues, row)) return describeRow(row);
+    // A relay may have started the job, and deleted its row, since the first read.
+    record = await readVisible(id);
+  }
   if (record === undefined) return undefined;
   const { state, group, parentId } = record;
   const runs = state === "running"
@@ -164,19 +198,27 @@ export async function findJob(
   const cancelledParts: JobDetails[] = [];
   const otherParts: JobDetails[] = [];
   let [cancelledPartCount, otherPartCount] = [0, 0];
-  for await (const [id, part] of readRecords(records, partIdsIn(record), signal)) {
-    if (!isInQueues(queues, part)) continue;
+  const addPart = (id: string, part: JobRecord): void => {
+    if (!isInQueues(queues, part)) return;
     if (part.state === "failed") {
       if (failedParts.length < maxParts) failedParts.push(toDetails(id, part));
-    } else if (part.state === "cancelled" && state !== "cancelled") {
-      // A cancelled parent needs no such list, because it has cancelled all its unfinished parts.
+    } else if (part.state === "cancelled") {
       cancelledPartCount++;
       if (cancelledParts.length < maxParts) cancelledParts.push(toDetails(id, part));
     } else if (part.group !== undefined || !isFinal(part.state)) {
       otherPartCount++;
       if (otherParts.length < maxParts) otherParts.push(toDetails(id, part));
     }
-  }
+  };
+  const maySkip = skipLargeParts && group ? endedWithoutFailureFlagsOf(group) : () => false;
+  const { needed = [], optional = [] } = Object.groupBy(
+    partIdsIn(record),
+    (_, index) => maySkip(index) ? "optional" : "needed",
+  );
+  for await (const [id, part] of readRecords(records, needed, signal)) addPart(id, part);
+  const unreadPartCount = await readWhileSmall(records, optional, addPart, signal);
+  const parentFate = parentId && !isFinal(state) &&
+    await readParentFate(records, id, parentId, signal);
   let failedAncestorId: string | undefined;
   const seenIds = new Set<string>();
   for (let nextId = parentId; state === "failed" && nextId && !seenIds.has(nextId);) {
@@ -190,11 +232,81 @@ export async function findJob(
   return {
     ...job!,
     ...(await readVisible(parentId) && { parentId: parentId! }),
+    ...(parentFate && { parentFate }),
+    ...(unreadPartCount > 0 && { unreadPartCount }),
     ...(failedAncestorId && { failedAncestorId }),
     ...(group && { failedParts }),
     ...(cancelledPartCount > 0 && { cancelledParts, cancelledPartCount }),
     ...(otherPartCount > 0 && { otherParts, otherPartCount }),
   };
+}
+
+/**
+ * Reads many jobs, without their parts or due times.
+ *
+ * @param bq A client with a companion.
+ * @param ids The ids. Those without a record are ignored.
+ * @param options `queues` hides jobs on other queues, including parents.
+ * @returns The jobs.
+ * @internal Exported for the packages of this library.
+ */
+export async function findJobs(
+  bq: BabelQueue,
+  ids: readonly string[],
+  options: Pick<TraceOptions, "queues" | "signal"> = {},
+): Promise<JobDetails[]> {
+  const { queues, signal } = checkOptions(options, OPTION_CHECKS);
+  const records = new Records(await linkOf(requireClient(bq)));
+  const readVisible = async (ids: readonly string[]): Promise<RecordEntry[]> =>
+    (await Array.fromAsync(readRecords(records, [...new Set(ids)], signal)))
+      .filter(([, record]) => isInQueues(queues, record));
+  const entries = await readVisible(ids);
+  const parents = new Map(await readVisible(entries.flatMap(([, job]) => job.parentId ?? [])));
+  return entries.map(([id, record]) => {
+    const { parentId } = record;
+    return { ...toDetails(id, record), ...(parentId && parents.has(parentId) && { parentId }) };
+  });
+}
+
+function describeRow({ id, queue, urn, createdAtMs, lastError }: WaitingRow): JobDetails {
+  const times = { updatedAtMs: createdAtMs, sinceMs: createdAtMs };
+  return { id, state: "waiting", attempt: 0, queue, urn, ...times, outboxRow: { lastError } };
+}
+
+async function readParentFate(
+  records: Records,
+  id: string,
+  parentId: string,
+  signal: AbortSignal | undefined,
+): Promise<JobDetails["parentFate"]> {
+  const ancestors = await findWaitingAncestors(records, [[id]], { signal });
+  const parent = ancestors.find((ancestor) => ancestor.id === parentId);
+  if (parent === undefined) return undefined;
+  const isDelayed = parent.record.group!.notBeforeMs > records.now();
+  return parent.fate === "starts" && !isDelayed ? "starts" : "waits";
+}
+
+/** Visits records until the large ones exceed their limit. Returns how many ids stay unread. */
+async function readWhileSmall(
+  records: Records,
+  ids: readonly string[],
+  visit: (id: string, record: JobRecord) => void,
+  signal: AbortSignal | undefined,
+): Promise<number> {
+  let largeBytes = 0;
+  const pieces = findInPieces(
+    ids,
+    (page, maxBytes) => untilAborted(fetchPage(records, page, maxBytes), signal),
+  );
+  for await (const { start, entries } of pieces) {
+    for (const [index, stored] of entries.entries()) {
+      if (largeBytes > MAX_BYTES_OF_LARGE_PARTS) return ids.length - start - index;
+      const { record, storedBytes = 0 } = records.toRecord(stored);
+      if (record) visit(ids[start + index]!, record);
+      if (storedBytes > LARGE_RECORD_BYTES) largeBytes += storedBytes;
+    }
+  }
+  return 0;
 }
 
 /**
@@ -264,7 +376,7 @@ function toDetails(
   record: JobRecord,
   runs?: ReadonlyMap<string, ReportedRun>,
 ): JobDetails {
-  const { state, group, queue, urn, cause, lastProgress, updatedAtMs } = record;
+  const { state, group, queue, urn, cause, lastProgress, retryAtMs = 0, updatedAtMs } = record;
   const run = state === "running" ? runs?.get(id) : undefined;
   return {
     ...foundJobOf(id, record),
@@ -273,6 +385,9 @@ function toDetails(
     // written at the record's last update.
     ...(record.error && cause?.updatedAtMs === updatedAtMs && { cause: cause.text }),
     ...(lastProgress !== undefined && { lastProgress: hideIfSealed(lastProgress) }),
+    ...(record.result instanceof Sealed && { isResultEncrypted: true }),
+    // A worker that does not know `retryAtMs` leaves the time of an earlier attempt.
+    ...(state === "retrying" && retryAtMs >= updatedAtMs && { dueAtMs: retryAtMs }),
     ...(run && run.queue === queue && { sinceMs: run.sinceMs, worker: run.worker }),
     ...(state === "waiting" && group && { sinceMs: Math.min(group.notBeforeMs, updatedAtMs) }),
   };

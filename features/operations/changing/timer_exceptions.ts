@@ -47,6 +47,7 @@ const UNREADABLE_JOBS = "The jobs' records could not be read, so this plan may s
 export function waitingParents(bq: BabelQueue, where: Where | undefined): TimerExceptions {
   const isNamed = namesMessages(where);
   const parentIds = new Set<string>();
+  const cancelledIds = new Set<string>();
   const readWarnings = new Set<string>();
   return {
     async filter(matches): Promise<readonly Match[]> {
@@ -55,15 +56,29 @@ export function waitingParents(bq: BabelQueue, where: Where | undefined): TimerE
         !timer.isTick && timer.dueAtMs > bq.internals.clock.now();
       const ids = matches.filter(isEarly).map(({ message }) => message.id);
       const jobs = await findJobsById(bq, ids, () => readWarnings.add(UNREADABLE_JOBS));
-      for (const { id, state, parts } of jobs) {
+      const createdAtById = new Map(
+        matches.map(({ message }) => [message.id, message.createdAtMs]),
+      );
+      for (const { id, state, parts, updatedAtMs } of jobs) {
+        // A message that is newer than the cancel has only reused the job's id.
+        if (state === "cancelled" && (createdAtById.get(id) ?? 0) <= updatedAtMs) {
+          cancelledIds.add(id);
+        }
         if (state === "waiting" && parts && parts.ended < parts.total) parentIds.add(id);
       }
       return isNamed ? matches : matches.filter(({ message }) => !parentIds.has(message.id));
     },
     warnings(): string[] {
-      if (parentIds.size === 0) return [...readWarnings];
+      const warnings = [...readWarnings];
+      if (cancelledIds.size > 0) {
+        warnings.push(
+          `This plan sends the timers of cancelled jobs (${listOf(cancelledIds)}). They will not ` +
+            "run: a worker discards their messages.",
+        );
+      }
+      if (parentIds.size === 0) return warnings;
       return [
-        ...readWarnings,
+        ...warnings,
         isNamed
           ? `This plan starts parent jobs before their parts have finished (${
             listOf(parentIds)

@@ -8,7 +8,7 @@ import type { BabelQueue } from "@bq/core";
 import axe from "axe-core";
 import assert from "node:assert/strict";
 import { type BrowserContextOptions, chromium, type Page } from "playwright-core";
-import { serveInspector } from "../../../cli/inspector/serve.ts";
+import { serveInspector, type ServeOptions } from "../../../cli/inspector/serve.ts";
 import { chromiumProgram } from "../../fixtures/brokers/chromium.ts";
 
 /** Disables name resolution and background traffic, so that Chromium contacts no online service. */
@@ -31,8 +31,9 @@ export type Open = (options?: BrowserContextOptions) => Promise<Page>;
 export async function inChromium(
   bq: BabelQueue,
   run: (open: Open) => Promise<void>,
+  { write = true, outbox }: Pick<ServeOptions, "write" | "outbox"> = {},
 ): Promise<void> {
-  const server = await serveInspector(bq, { write: true, label: "production" });
+  const server = await serveInspector(bq, { write, outbox, label: "production" });
   const faults: string[] = [];
   try {
     const browser = await chromium.launch({

@@ -20,6 +20,7 @@ import { Records } from "../../../jobs/record_store.ts";
 import { removesInPlace } from "../../../redrive/source.ts";
 import type { EraseOptions, ErasureCount, ErasurePlan } from "../../model/erasure.ts";
 import { locationOf } from "../../model/location.ts";
+import { outboxStore } from "../../reading/outbox_jobs.ts";
 import { queueList } from "../../reading/queues.ts";
 import { hasCompanion } from "../../reading/timers.ts";
 import { isLog } from "./broker_limits.ts";
@@ -28,11 +29,6 @@ import { Customer } from "./customer.ts";
 import { FieldChecks } from "./field_checks.ts";
 import { runPasses } from "./passes.ts";
 import { countsOf, survey } from "./survey.ts";
-
-const outboxStore: OptionCheck = (name, value) => {
-  if (typeof Object(value).save === "function") return;
-  refuseOption(name, value, "an outbox store, such as postgresStore(pool)");
-};
 
 const someQueues: OptionCheck = (name, value) => {
   queueList(name, value);

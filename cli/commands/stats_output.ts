@@ -15,7 +15,7 @@ import type { Session } from "../setup/session.ts";
 import { isAgeUnknown, isCountComplete } from "../text/counts.ts";
 import { oneLineError } from "../text/one_line.ts";
 import { due, duration, moment, number, runTime } from "../text/words.ts";
-import { formatStatus } from "./workers.ts";
+import { formatStatus, printKeys } from "./workers.ts";
 import { warnOfUnreadableTimers } from "../steps/unreadable_timers.ts";
 
 /** A queue in the table. */
@@ -88,16 +88,25 @@ export function columnsFor(results: readonly Row[]): Column<Row>[] {
 
 /** Prints the text below the table. `areNamed` is true if the user named the queues. */
 export function printDetails(out: Output, results: readonly Row[], areNamed: boolean): void {
-  for (const row of results) printCures(out, row, areNamed);
+  for (const row of results) {
+    printCures(out, row, areNamed);
+    if (isExplained(row)) printKeys(out, row);
+  }
   if (areNamed) results.forEach((row) => printUrns(out, row));
   for (const limitation of new Set(results.flatMap((result) => result.limitation ?? []))) {
     out.note(`Counts are not exact with --watch: ${limitation}.`);
   }
 }
 
-/** If a queue's status has a suggested fix (`cure`), prints it and the queue's other problems. */
-function printCures(out: Output, { queue, status, further }: Row, isNamed: boolean): void {
-  if (!status.cure) return;
+/** Returns true if the status has a suggested fix (`cure`), or is a wait for a limit. */
+function isExplained({ status }: Row): boolean {
+  return status.cure !== undefined || status.planned === true;
+}
+
+/** Prints the statuses that need an explanation, each with its cure. */
+function printCures(out: Output, row: Row, isNamed: boolean): void {
+  if (!isExplained(row)) return;
+  const { queue, status, further } = row;
   for (const problem of [status, ...further]) {
     out.line(`${queue}: `, ...formatStatus(problem));
     if (!problem.cure) continue;

@@ -24,6 +24,7 @@ import type { Column, Output, Part } from "../terminal/output.ts";
 import { isProblem } from "../text/problems.ts";
 import type { Session } from "../setup/session.ts";
 import { withCompanionHint } from "../text/companion_hint.ts";
+import { type BusyKey, capText, KEYS_NOTE, keyState, limitedKeysText } from "../text/keys.ts";
 import { age, limitText, number, permitsText, statusReason, workerState } from "../text/words.ts";
 import { chartLines } from "../terminal/work_chart.ts";
 
@@ -41,6 +42,14 @@ const WORKER_COLUMNS: readonly Column<FoundWorker & { readonly isSilent?: boolea
 
 /** Shown only for a queue whose workers have `concurrency.shared`. */
 const PERMITS_COLUMN: Column<FoundWorker> = { title: "PERMITS", cell: permitsText };
+
+const KEY_COLUMNS: readonly Column<BusyKey>[] = [
+  { title: "KEY", cell: ({ key }) => key },
+  { title: "STATE", cell: keyState },
+  { title: "CAP", cell: capText },
+  { title: "RUNNING", cell: ({ running }) => number(running), right: true },
+  { title: "WAITING", cell: ({ waiting }) => number(waiting), right: true },
+];
 
 const RUNNING_COLUMNS: readonly Column<RunningMessage & { readonly name: string }>[] = [
   { title: "RUNNING ID", cell: ({ messageId }) => messageId || "-", whole: true },
@@ -132,6 +141,17 @@ export function describePause({ sinceMs, reason }: Pause): string {
   return `paused for ${age(sinceMs)}${reason ? `: ${reason}` : ""}`;
 }
 
+/** Prints a queue's busiest keys, and those that are over a rate limit. */
+export function printKeys(
+  out: Output,
+  { keys, limitedKeys }: Pick<QueueWork, "keys" | "limitedKeys">,
+): void {
+  if (limitedKeys) out.line(limitedKeysText(limitedKeys.map((key) => out.redact(key))));
+  if (keys === undefined) return;
+  out.table(KEY_COLUMNS, keys.map((load) => ({ ...load, key: out.redact(load.key) })));
+  out.line({ text: KEYS_NOTE, style: "dim" });
+}
+
 function printQueue(
   out: Output,
   work: QueueWork,
@@ -148,6 +168,7 @@ function printQueue(
     const limit = limitText(worker);
     if (limit) out.line(`${worker.name} is ${limit}.`);
   }
+  printKeys(out, work);
   const running = workers.flatMap(({ name, running }) => running.map((run) => ({ ...run, name })))
     .sort((a, b) => a.sinceMs - b.sinceMs).slice(0, maxRunningRows);
   out.table(RUNNING_COLUMNS, running);

@@ -55,22 +55,32 @@ export function due(atMs: number | null | undefined): string {
   return remainingMs < 0 ? `${duration(-remainingMs)} ago` : `in ${duration(remainingMs)}`;
 }
 
+const LIMIT_TEXTS: Readonly<Record<string, string>> = {
+  priority: "waiting for queues with a higher priority",
+  rateLimit: "waiting for a rate limit",
+  sharedConcurrency: "waiting for a permit of a shared cap",
+};
+
 /** Formats a worker's state and why it is paused or stalled, such as `paused (circuit open)`. */
-export function workerState({ state, paused, stalled }: FoundWorker): string {
+export function workerState(worker: FoundWorker): string {
+  const { state, paused, stalled } = worker;
   const reason = paused ?? stalled?.reason;
-  const isLimited = reason === "sharedConcurrency" || reason === "priority";
-  if (state === "working" && isLimited) return "limited";
+  if (limitText(worker)) return "limited";
   const name = stalled && state === "working" ? "stalled" : state;
   const text = reason === undefined || reason === "manual" ? name : `${name} (${reason})`;
   return text.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
 }
 
 /** Says what a `limited` worker is waiting for. Undefined for a worker in any other state. */
-export function limitText(worker: FoundWorker): string | undefined {
-  if (workerState(worker) !== "limited") return undefined;
-  return worker.stalled?.reason === "priority"
-    ? "waiting for queues with a higher priority"
-    : "waiting for a permit of a shared cap";
+export function limitText({ state, paused, stalled, waits }: FoundWorker): string | undefined {
+  if (state !== "working" || paused) return undefined;
+  if (stalled) return LIMIT_TEXTS[stalled.reason];
+  if (waits?.keys?.some(({ isAtCap, waiting }) => isAtCap && waiting > 0)) {
+    return "holding messages whose key is at its cap";
+  }
+  if (waits?.fullCap) return LIMIT_TEXTS.sharedConcurrency;
+  if (waits?.rateLimits) return LIMIT_TEXTS.rateLimit;
+  return waits?.behind && LIMIT_TEXTS.priority;
 }
 
 /** Counts worker processes. The list has an entry for each queue that a process consumes. */

@@ -23,6 +23,7 @@ import type {
   Transport,
 } from "../../transports/kit/transport.ts";
 import type { BabelQueueEvent } from "../api/events.ts";
+import type { Waits } from "../api/waits.ts";
 import type { SharedCaps } from "../api/flow_options.ts";
 import type { QueueHealth } from "../api/health.ts";
 import type { ClientInternals } from "../api/internals.ts";
@@ -62,6 +63,8 @@ export interface CompanionWorker {
   /** How many deliveries may wait for a busy key without leaving a handler slot idle. */
   readonly lookAhead: number;
   health(): QueueHealth;
+  /** Returns the configured limits that hold back the worker's messages, if any. */
+  waits(): Waits | undefined;
   deliveries(): Iterable<ActiveDelivery>;
   /**
    * Returns the concurrency key that a delivery would have. The whole result is undefined if the

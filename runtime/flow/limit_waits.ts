@@ -58,6 +58,10 @@ interface ReturnSchedule {
 /** The rate-limited deliveries of one worker. */
 export class LimitWaits {
   readonly costs: CostWaits = new CostWaits();
+  /** The latest refusal, and when the last refused message is due. Times are by `Clock.elapsed`. */
+  lastRefusal:
+    | { readonly refusal: Refusal; readonly atMs: number; readonly untilMs: number }
+    | undefined;
   readonly #env: DeliveryEnvironment;
   readonly #tryAgain: (deliveries: ActiveDelivery[]) => void;
   readonly #groups: Map<string, WaitGroup> = new Map();
@@ -80,6 +84,16 @@ export class LimitWaits {
   /** How many deliveries wait here to preserve the broker's count. `Backlog` adds room for them. */
   get keptAsEvidence(): number {
     return this.#keptAsEvidence.size;
+  }
+
+  /** Records a refusal for the worker's status. A key's pause after an HTTP 429 is no limit. */
+  noteRefusal(refusal: Refusal, waitMs: number): void {
+    if (refusal.isPause || refusal.undecided || !Number.isFinite(waitMs)) return;
+    const atMs = this.#env.clock.elapsed();
+    const previous = this.lastRefusal?.refusal.limit === refusal.limit
+      ? this.lastRefusal
+      : undefined;
+    this.lastRefusal = { refusal, atMs, untilMs: Math.max(atMs + waitMs, previous?.untilMs ?? 0) };
   }
 
   hasWaitingFor(name: string): boolean {

@@ -10,7 +10,7 @@ import type { WorkerParts } from "./worker_parts.ts";
 
 export function createCompanionView(
   { env, manager, gate }: WorkerParts,
-  worker: Pick<CompanionWorker, "options" | "client" | "health">,
+  worker: Pick<CompanionWorker, "options" | "client" | "health" | "waits">,
 ): CompanionWorker {
   return {
     ...worker,

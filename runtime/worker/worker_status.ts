@@ -7,8 +7,10 @@
 
 import type { StallReason } from "../api/events.ts";
 import type { QueueHealth } from "../api/health.ts";
+import type { Waits } from "../api/waits.ts";
 import { IdleSlotWatch } from "./idle_slot_watch.ts";
 import { StallWatch } from "./stall_watch.ts";
+import { countQueuedForPermits, describeWaits } from "./waits.ts";
 import type { WorkerParts } from "./worker_parts.ts";
 import { isEnding, isResting, type WorkerState } from "./worker_state.ts";
 
@@ -84,7 +86,9 @@ export class WorkerStatus {
   health(state: WorkerState): QueueHealth {
     const { env, gate, receivers, manager } = this.#parts;
     const { paused } = gate;
-    const { permits } = manager.backlog;
+    const permits = env.flow.shared && manager.backlog.permits?.counts;
+    const shared = permits &&
+      { ...permits, waiting: permits.waiting + countQueuedForPermits(this.#parts) };
     const { lastError, lastPollAtMs } = receivers;
     const { stall } = this.#stallWatch;
     return {
@@ -92,12 +96,17 @@ export class WorkerStatus {
       state: this.#healthState(state),
       ...(paused && { paused }),
       ...(stall && { stalled: stall }),
-      ...(permits && env.flow.shared && { shared: permits.counts }),
+      ...(shared && { shared }),
       window: manager.window.size,
       lastPollAtMs,
       lastError: this.#limitStoreError ?? lastError,
       ...manager.load().counts,
     };
+  }
+
+  /** Returns the configured limits that hold back the worker's messages. */
+  waits(): Waits | undefined {
+    return describeWaits(this.#parts, this.#idleSlotWatch.keyBacklog);
   }
 
   #healthState(state: WorkerState): QueueHealth["state"] {

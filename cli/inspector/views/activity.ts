@@ -7,24 +7,36 @@
  */
 
 import type { MinuteCount, UrnWork } from "@bq/core/companion";
-import type { QueueWithStatus } from "@bq/core/operations";
+import type { QueueStatus, QueueWithStatus } from "@bq/core/operations";
 import { html } from "hono/html";
 import { runTime } from "../../text/words.ts";
 import type { Site } from "../site.ts";
 import { failure } from "./failure.ts";
 import { ago, displayText, formatCount, type Html } from "./format.ts";
+import { keyList } from "./keys.ts";
 import { minuteChart } from "./minute_chart.ts";
-import { statusLine } from "./overview.ts";
+import { intentionalLine, statusLine } from "./overview.ts";
+import { pauseLink } from "./pause.ts";
 
 /** Renders a queue's main status and `further` problems, each with its remedy (`cure`), if any. */
-export function statusList({ status, further }: QueueWithStatus): Html {
-  const items = [status, ...further].map((entry) =>
-    html`${statusLine(entry)}${
-      entry.cure &&
-      html`<p class="status"><strong>Next step:</strong> ${displayText(entry.cure, 500)}</p>`
-    }`
-  );
-  return html`<div id="status" class="statuses" data-live>${items}</div>`;
+export function statusList(site: Site, row: QueueWithStatus): Html {
+  const items = [row.status, ...row.further].map((entry) => {
+    const nextStep = entry.cure &&
+      html`<p class="status"><strong>Next step:</strong> ${displayText(entry.cure, 500)}</p>`;
+    return html`${statusLine(entry)}${resumeButton(site, row.queue, entry) ?? nextStep}`;
+  });
+  const keys = (row.keys || row.limitedKeys) && html`<div class="card">${keyList(row)}</div>`;
+  return html`
+    <div id="status" class="statuses" data-live>${items}${intentionalLine(row)}</div>
+    <div id="keys" data-live>${keys}</div>
+  `;
+}
+
+/** Renders the button that ends an operator's pause, if this inspector may end it. */
+function resumeButton(site: Site, queue: string, { pauseOf }: QueueStatus): Html | undefined {
+  if (pauseOf === undefined || (pauseOf === "all" && site.options.queues)) return undefined;
+  const link = pauseLink(site, pauseOf === "all" ? null : queue, true);
+  return link && html`<p class="status">${link}</p>`;
 }
 
 /** Renders the chart and the URN table. `minutes` is undefined while the companion is down. */

@@ -218,6 +218,12 @@ export function statusLine(status: QueueStatus): Html {
   `;
 }
 
+/** Says that nothing is broken, if all that holds a queue back is intentional. */
+export function intentionalLine({ status, further }: QueueWithStatus): Html | false {
+  return [status, ...further].every(({ planned }) => planned) &&
+    html`<p class="status quiet">This wait is intentional. No fault has been detected.</p>`;
+}
+
 function ratesLine({ handled, failed }: NonNullable<QueueWithStatus["perMinute"]>): Html | false {
   const text = `${formatCount(Math.ceil(handled))} handled and ${
     formatCount(Math.ceil(failed))
@@ -240,6 +246,7 @@ function queueRow(site: Site, row: QueueWithStatus): Html {
       <th scope="row">
         <a class="title" href="${site.link("messages", { queue })}">${displayText(queue)}</a>
         ${[row.status, ...row.further].map(statusLine)}
+        ${intentionalLine(row)}
         ${row.perMinute && ratesLine(row.perMinute)}
         ${error && html`<p class="failure">${errorText(error, 300)}</p>`}
       </th>

@@ -11,7 +11,7 @@ import { HAS_FIELDS } from "../form.ts";
 import { cancelLink } from "../navigation.ts";
 import type { Query, Site } from "../site.ts";
 import { displayText, type Html } from "./format.ts";
-import { formatLocation, layout, warningList } from "./layout.ts";
+import { formatLocation, icon, layout, warningList } from "./layout.ts";
 
 const VERB_AND_EFFECT = {
   pause: [
@@ -25,6 +25,18 @@ const VERB_AND_EFFECT = {
 /** Returns the query parameters that select a queue, or all queues if `queue` is null. */
 export function targetQuery(queue: string | null): Query {
   return queue === null ? { all: true } : { queue };
+}
+
+/** Renders Pause or Resume, unless the inspector is read-only. A null `queue` means all queues. */
+export function pauseLink(site: Site, queue: string | null, isPaused: boolean): Html | undefined {
+  if (site.options.write !== true) return undefined;
+  const href = site.link(isPaused ? "resume" : "pause", targetQuery(queue));
+  const targetLabel = queue === null
+    ? "all"
+    : html`<span class="unseen">${displayText(queue)}</span>`;
+  return isPaused
+    ? html`<a class="button primary" href="${href}">${icon("play")}Resume ${targetLabel}</a>`
+    : html`<a class="button" href="${href}">${icon("stop")}Pause ${targetLabel}</a>`;
 }
 
 /** Renders the effect of the pause or resume, the affected workers, and the confirm button. */

@@ -22,10 +22,11 @@ import {
   formatCount,
   type Html,
 } from "./format.ts";
-import { emptyState, icon, layout } from "./layout.ts";
+import { keyList } from "./keys.ts";
+import { emptyState, layout } from "./layout.ts";
 import { minuteChart, type Span } from "./minute_chart.ts";
 import { liveToggle as liveSwitch, POLL_INTERVAL_MS } from "./overview.ts";
-import { targetQuery } from "./pause.ts";
+import { pauseLink } from "./pause.ts";
 
 /** The queue filter and the chart period that the user has selected. */
 export interface WorkersView {
@@ -99,18 +100,6 @@ function pauseAgeAndReason(site: Site, { sinceMs, reason }: Pause): Html {
   return html`${ago(sinceMs, site.now())}${reason ? `: ${displayText(reason)}` : "."}`;
 }
 
-/** Renders Pause or Resume, unless the inspector is read-only. A null `queue` means all queues. */
-function pauseLink(site: Site, queue: string | null, isPaused: boolean): Html | undefined {
-  if (site.options.write !== true) return undefined;
-  const href = site.link(isPaused ? "resume" : "pause", targetQuery(queue));
-  const targetLabel = queue === null
-    ? "all"
-    : html`<span class="unseen">${displayText(queue)}</span>`;
-  return isPaused
-    ? html`<a class="button primary" href="${href}">${icon("play")}Resume ${targetLabel}</a>`
-    : html`<a class="button" href="${href}">${icon("stop")}Pause ${targetLabel}</a>`;
-}
-
 function workCard(site: Site, { span }: WorkersView, work: QueueWork): Html {
   const { queue, pause, workers, silent = [], minutes } = work;
   // A pause whose `queue` is null applies to all queues, and can only be ended for all of them.
@@ -151,6 +140,7 @@ function workCard(site: Site, { span }: WorkersView, work: QueueWork): Html {
       ${workers.length + silent.length > 0
         ? table
         : html`<p class="foot">No workers are reporting for this queue.</p>`}
+      ${keyList(work)}
     </section>
   `;
 }

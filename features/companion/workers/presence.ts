@@ -4,9 +4,9 @@
  * Every few seconds, one store call writes the client's status _row_ (see `worker_row.ts`), adds to
  * the per-minute counts of handled and failed messages, and returns the queues that are paused.
  *
- * A row has the process's name, its queues, running handlers, counts and each URN's last error. It
- * has no payloads, and errors are redacted as in dead letters. A worker that has not reported for
- * ten seconds is shown as silent.
+ * A row has the process's name, its queues, running handlers, counts, busiest keys and each URN's
+ * last error. It has no payloads, and errors are redacted as in dead letters. A worker that has not
+ * reported for ten seconds is shown as silent.
  *
  * @module
  */
@@ -15,6 +15,8 @@ import { uuid } from "../../../core/uuid.ts";
 import { sleep } from "../../../internal/util/timeouts.ts";
 import { outsideTrace } from "../../../internal/util/trace_context.ts";
 import type { CompanionHost, CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
+import type { Waits } from "../../../runtime/api/waits.ts";
+import { hashOf } from "../store/hash.ts";
 import type { Names } from "../store/names.ts";
 import type { RecentRuns } from "./recent_runs.ts";
 import { KEPT_MS, type WorkerReport } from "../store/store.ts";
@@ -27,6 +29,8 @@ const MINUTE_MS = 60_000;
 
 /** Maximum number of running messages that a row lists for each queue. */
 const MAX_LISTED_RUNNING = 20;
+
+const MAX_KEY_LENGTH = 80;
 
 type QueueMinuteCount = WorkerReport["counts"][number];
 
@@ -194,6 +198,7 @@ export class Presence {
     if (rateLimits.length > 0 && worker.isLimited()) entry.limitedAtMs = clock.elapsed();
     // `"retryAfter"` is the pause that follows an HTTP 429.
     const pauseLeftMs = paused === "retryAfter" && worker.pauseLeftMs?.();
+    const waits = worker.waits();
     const group = transport.forCompanion?.copyFor?.(queue);
     const allRunning = [...worker.deliveries()].filter(({ isAtWork }) => isAtWork);
     const longestRunning = allRunning.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(
@@ -222,6 +227,7 @@ export class Presence {
       ...(pauseLeftMs && { pausedUntilMs: Math.round(clock.now() + pauseLeftMs) }),
       ...(stalled && { stalled }),
       ...(shared && { shared }),
+      ...(waits && { waits: withShortKeys(waits) }),
       concurrency,
       runningCount: allRunning.length,
       running,
@@ -234,4 +240,25 @@ export class Presence {
       },
     };
   }
+}
+
+function withShortKeys(waits: Waits): Waits {
+  const { keys, rateLimits } = waits;
+  return {
+    ...waits,
+    ...(keys && { keys: keys.map((load) => ({ ...load, key: shortKey(load.key) })) }),
+    ...(rateLimits &&
+      {
+        rateLimits: rateLimits.map((limit) => ({
+          ...limit,
+          key: limit.key && shortKey(limit.key),
+        })),
+      }),
+  };
+}
+
+/** A long key ends in a digest, so that keys with the same start are not added up. */
+function shortKey(key: string): string {
+  const start = truncate(key, MAX_KEY_LENGTH);
+  return key.length > MAX_KEY_LENGTH ? `${start}…${hashOf(key).slice(0, 8)}` : start;
 }

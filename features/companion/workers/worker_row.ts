@@ -1,10 +1,11 @@
 /**
  * Defines the _row_: the JSON status report that each consuming client writes to the companion's
- * store, and that operator tools read. It contains error texts, but never payloads.
+ * store, and that operator tools read. It contains error texts and a few keys, but never payloads.
  *
  * @module
  */
 
+import type { Waits } from "../../../runtime/api/waits.ts";
 import type { QueueHealth } from "../../../runtime/mod.ts";
 
 /** A row expires this long after it was written. */
@@ -158,6 +159,12 @@ export interface WorkerQueue
   readonly failed: number;
   /** Statistics on recent attempts. */
   readonly recent: RecentWork;
+  /**
+   * The configured limits that hold back the worker's messages, if any.
+   *
+   * @internal
+   */
+  readonly waits?: Waits;
 }
 
 /** The status report of one consuming client. */

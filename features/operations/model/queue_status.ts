@@ -27,9 +27,9 @@ export interface QueueStatus {
   /**
    * A problem in addition to the state. If set, `label`, `reason` and `cure` describe this problem.
    * `failing` covers handlers that throw, workers that crash repeatedly, and a URN that no worker
-   * handles or that is only ever deferred.
+   * handles or that is only ever deferred. `keyBacklog` means that one key fills a worker's buffer.
    */
-  readonly condition?: "failing" | "scheduleLate";
+  readonly condition?: "failing" | "keyBacklog" | "scheduleLate";
   /**
    * True if the state is intentional and not an outage: a pause by an operator or by the program
    * itself, a `rateLimit`, a full cap in `concurrency.shared`, or the backlog that these cause.
@@ -37,6 +37,12 @@ export interface QueueStatus {
   readonly planned?: true;
   /** For a pause after HTTP 429: when the first paused worker resumes, in Unix milliseconds. */
   readonly pausedUntilMs?: number;
+  /**
+   * For an operator's pause: whether it applies to this queue alone, or to all queues.
+   *
+   * @internal
+   */
+  readonly pauseOf?: "queue" | "all";
   /** The state in words, such as `workers stalled`. */
   readonly label: string;
   /** Why the queue is in this state, in plain sentences. */

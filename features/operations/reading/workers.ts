@@ -6,6 +6,7 @@
  */
 
 import { abortSignal, checkOptions, integer } from "../../../internal/util/option_checks.ts";
+import type { KeyLoad } from "../../../runtime/api/waits.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
 import {
@@ -44,6 +45,18 @@ export interface QueueWork {
    * resends counts that the companion has not confirmed, so a lost reply can make them too high.
    */
   readonly minutes: readonly MinuteCount[];
+  /**
+   * The busiest keys of the live workers, if keys have a cap.
+   *
+   * @internal
+   */
+  readonly keys?: readonly KeyLoad[];
+  /**
+   * The keys that a rate limit has refused last.
+   *
+   * @internal
+   */
+  readonly limitedKeys?: readonly string[];
 }
 
 /** The result of {@linkcode workers}. */
@@ -71,6 +84,7 @@ export interface WorkersOptions extends Omit<StatsOptions, "queues"> {
 }
 
 const MINUTE_MS = 60_000;
+const MAX_LISTED_KEYS = 5;
 
 /**
  * Lists the workers of each queue. It queries only the companion, so workers without a companion
@@ -112,10 +126,38 @@ export async function readWorkforce(
       pauses.find((pause) => pause.queue !== null && admin.fullNameOf(pause.queue) === fullName) ??
         pauseOfAll,
     workers: liveByQueue.get(fullName) ?? [],
+    ...keysOf(liveByQueue.get(fullName) ?? []),
     ...(silentByQueue.has(fullName) && { silent: silentByQueue.get(fullName)! }),
     minutes: lastMinutes === 0 ? [] : await admin.minutes(queue, lastMinutes),
   }));
   return { pauseOfAll, queues: await Promise.all(entries) };
+}
+
+/** Returns the few keys that an operator should see. An empty list is left out. */
+export function keysOf(live: readonly FoundWorker[]): Pick<QueueWork, "keys" | "limitedKeys"> {
+  const keys = busiestKeys(live);
+  const limits = live.flatMap(({ waits }) => waits?.rateLimits ?? []);
+  const limitedKeys = [...new Set(limits.flatMap(({ key }) => key ?? []))].slice(
+    0,
+    MAX_LISTED_KEYS,
+  );
+  return { ...(keys.length > 0 && { keys }), ...(limitedKeys.length > 0 && { limitedKeys }) };
+}
+
+/** Adds up the keys that the workers report, and returns those with the most messages. */
+export function busiestKeys(live: readonly FoundWorker[]): KeyLoad[] {
+  const loads = live.flatMap(({ waits }) => waits?.keys ?? []);
+  return [...Map.groupBy(loads, ({ key }) => key).values()]
+    .map((loadsOfKey) =>
+      loadsOfKey.reduce((total, load) => ({
+        ...(total.isAtCap ? total : load),
+        running: total.running + load.running,
+        waiting: total.waiting + load.waiting,
+      }))
+    )
+    .map((load) => load.isShared && load.running >= load.cap ? { ...load, isAtCap: true } : load)
+    .sort((a, b) => b.waiting - a.waiting || b.running - a.running)
+    .slice(0, MAX_LISTED_KEYS);
 }
 
 /** Flattens worker reports into one entry per process and queue. */

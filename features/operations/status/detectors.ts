@@ -122,7 +122,8 @@ function createStatus(state: QueueState, reason: string, cure?: string): QueueSt
 export function detectPause({ work, nowMs }: Facts): QueueStatus | undefined {
   if (work?.pause) {
     const cure = `End the pause with 'bq resume ${work.pause.queue ?? "--all"}'.`;
-    return { ...createStatus("paused", describePause(work.pause, nowMs), cure), planned: true };
+    const status = createStatus("paused", describePause(work.pause, nowMs), cure);
+    return { ...status, planned: true, pauseOf: work.pause.queue === null ? "all" : "queue" };
   }
   const selfPause = work?.workers[0]?.paused;
   if (selfPause === undefined || !work!.workers.every((worker) => worker.paused)) return undefined;
@@ -203,8 +204,7 @@ export function detectStall({ work, nowMs }: Facts): QueueStatus | undefined {
   return {
     ...createStatus("stalled", `Stalled ${details}`, cure),
     ...(reason === "retryAfter" && earliestPauseEnd(culprits)),
-    ...((reason === "sharedConcurrency" || reason === "priority") &&
-      { label: "limited", reason: `Waiting ${details}` }),
+    ...(LIMIT_CURES[reason] && { label: "limited", reason: `Waiting ${details}` }),
     ...(unplannedStalls.length === 0 && { planned: true }),
   };
 }
@@ -380,7 +380,9 @@ export function detectBacklog(
 function cureOfReachedLimit(live: readonly FoundWorker[]): string | undefined {
   if (live.length === 0) return undefined;
   if (live.every(({ recent }) => recent.isLimited)) return RATE_LIMIT_CURE;
-  if (live.every(({ stalled }) => stalled?.reason === "priority")) return PRIORITY_CURE;
+  if (live.every(({ stalled, waits }) => stalled?.reason === "priority" || waits?.behind)) {
+    return PRIORITY_CURE;
+  }
   // Workers take turns with the permits, so one of them may have every slot in use.
   const lacksOnlyPermits = ({ shared, concurrency }: FoundWorker): boolean =>
     shared!.waiting > 0 && shared!.running < concurrency;
@@ -451,7 +453,7 @@ function slotsOf(workers: readonly FoundWorker[]): number {
   return workers.reduce((sum, { concurrency }) => sum + concurrency, 0);
 }
 
-function formatNames(items: readonly Pick<FoundWorker, "name">[]): string {
+export function formatNames(items: readonly Pick<FoundWorker, "name">[]): string {
   const names = items.slice(0, 3).map(({ name }) => name).join(", ");
   return items.length > 3 ? `${names} and ${items.length - 3} more` : names;
 }
@@ -460,7 +462,7 @@ function formatWaiting(count: number): string {
   return `${pluralize(count, "message")} ${count === 1 ? "is waiting" : "are waiting"}`;
 }
 
-function pluralize(count: number, noun: string): string {
+export function pluralize(count: number, noun: string): string {
   return `${count.toLocaleString("en-US")} ${noun}${count === 1 ? "" : "s"}`;
 }
 

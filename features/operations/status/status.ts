@@ -30,6 +30,7 @@ import {
   type Facts,
   fallbackStatus,
 } from "./detectors.ts";
+import { detectKeyBacklog, detectLimit } from "./limits.ts";
 import type { QueueStatus } from "../model/queue_status.ts";
 import { ownGroupFilter } from "./own_group.ts";
 import { ratesPerMinute, RECENT_MINUTES } from "./recent.ts";
@@ -41,13 +42,19 @@ import {
   untilAborted,
 } from "../reading/timers.ts";
 import { mergeUrnStats } from "./urns.ts";
-import { type FoundWorker, readWorkforce, workersIn } from "../reading/workers.ts";
+import {
+  type FoundWorker,
+  keysOf,
+  type QueueWork,
+  readWorkforce,
+  workersIn,
+} from "../reading/workers.ts";
 
 /** The counts of a queue, with its status. */
-export interface QueueWithStatus extends TimedQueueStats {
+export interface QueueWithStatus extends TimedQueueStats, Pick<QueueWork, "keys" | "limitedKeys"> {
   /** The queue's most important status. */
   readonly status: QueueStatus;
-  /** Other problems that need an operator, such as overdue timers during a pause. */
+  /** Other problems and limits, such as overdue timers during a pause. */
   readonly further: readonly QueueStatus[];
   /**
    * How many handlers returned and threw per minute, averaged over the last one to two minutes.
@@ -139,11 +146,12 @@ async function readFacts(
 /**
  * Runs the detectors and ranks the results. _Causes_ (paused, no workers, stalled) come before
  * their _effects_ (overdue timers, a backlog). A result with a `condition`, such as failing
- * handlers, has no state of its own and takes the state of the top cause, effect or fallback.
+ * handlers, has no state of its own and takes the state of the top cause, effect or fallback. A
+ * limit that messages wait for comes last, unless it explains a planned stall.
  */
 function withStatus(facts: Facts): QueueWithStatus {
   const { counts, work, nowMs } = facts;
-  const stall = detectStall(facts);
+  const stall = explainStall(detectStall(facts), facts);
   // A hang outranks a planned stall (a rate limit or a shared cap), but not an unplanned one.
   const stallOrHang = stall && !stall.planned ? stall : detectHang(facts) ?? stall;
   const causes = [detectPause(facts), detectNoWorkers(facts), stallOrHang].flatMap((cause) =>
@@ -153,13 +161,16 @@ function withStatus(facts: Facts): QueueWithStatus {
     effect ?? []
   );
   const primary = causes[0] ?? effects[0] ?? fallbackStatus(facts);
+  const limit = stallOrHang?.planned ? undefined : detectLimit(facts, primary.state);
   const [status = primary, ...further] = causes.concat(
     detectCrashLoop(facts, primary.state) ?? [],
     detectFailing(facts, primary.state) ?? [],
     detectUnhandledUrn(facts, primary.state) ?? [],
     detectDeferredUrn(facts, primary.state) ?? [],
+    detectKeyBacklog(facts, primary.state) ?? [],
     effects,
     detectLateSchedule(facts, primary.state) ?? [],
+    limit ?? [],
   );
   const urns = mergeUrnStats([...work?.workers ?? [], ...work?.silent ?? []]);
   return {
@@ -168,5 +179,12 @@ function withStatus(facts: Facts): QueueWithStatus {
     further,
     ...(work && { perMinute: ratesPerMinute(work.minutes, nowMs) }),
     ...(urns.length > 0 && { urns }),
+    ...keysOf(work?.workers ?? []),
   };
+}
+
+/** Adds the limit's figures to the reason for a planned stall. */
+function explainStall(stall: QueueStatus | undefined, facts: Facts): QueueStatus | undefined {
+  const limit = stall?.planned && detectLimit(facts, stall.state);
+  return limit ? { ...stall, reason: `${stall.reason} ${limit.reason}` } : stall;
 }

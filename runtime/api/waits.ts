@@ -1,0 +1,67 @@
+/**
+ * The types with which a worker tells operators which configured limits hold its messages back.
+ *
+ * @module
+ */
+
+/**
+ * The messages of one concurrency key.
+ *
+ * @internal
+ */
+export interface KeyLoad {
+  /** The key. A worker's row has only the start of a long key, and a digest of it. */
+  readonly key: string;
+  /** The number of messages whose handler is running. */
+  readonly running: number;
+  /** The number of messages that have been received, and have not started. */
+  readonly waiting: number;
+  /** The key's cap. */
+  readonly cap: number;
+  /** True if the cap counts in all workers together, instead of in each. */
+  readonly isShared: boolean;
+  /** True if the cap keeps the key's next message from starting. */
+  readonly isAtCap: boolean;
+}
+
+/**
+ * A rate limit that has no room for the next message.
+ *
+ * @internal
+ */
+export interface ReachedLimit {
+  /** The limit's `max`. */
+  readonly max: number;
+  /** The limit's `perMs`. */
+  readonly perMs: number;
+  /** True if `max` counts the units of a `cost`, instead of messages. */
+  readonly hasCost: boolean;
+  /** True if each key has its own count. */
+  readonly hasKey: boolean;
+  /** True if the limit counts in all workers together, instead of in each. */
+  readonly isShared: boolean;
+  /** The cost of the message that was refused last. */
+  readonly cost?: number | undefined;
+  /** The key of that message, for a minute after the refusal. */
+  readonly key?: string | undefined;
+}
+
+/**
+ * The limits that hold back one worker's messages. A field is absent if it does not apply.
+ *
+ * @internal
+ */
+export interface Waits {
+  /** The number of messages that the worker has received, and has not started. */
+  readonly held: number;
+  /** The keys with the most messages, if keys have a cap. */
+  readonly keys?: readonly KeyLoad[];
+  /** The text of the warning `keyBacklog`, for as long as its cause lasts. */
+  readonly keyBacklog?: { readonly reason: string; readonly cure: string };
+  /** The value of `shared.max`, while that cap is full. */
+  readonly fullCap?: number;
+  /** The rate limits that have been reached. */
+  readonly rateLimits?: readonly ReachedLimit[];
+  /** The queues before this one in a strict `priority`, while this one gets no handler slot. */
+  readonly behind?: readonly string[];
+}

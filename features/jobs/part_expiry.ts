@@ -16,6 +16,9 @@ import { DEFAULT_KEEP_MS, isFinal, type JobRecord, type Retention } from "./reco
 import type { Edit, Records } from "./record_store.ts";
 import { Sealed } from "./sealed.ts";
 
+/** A call is full at this size of its records, because Redis copies each to compare its version. */
+const EXPIRY_BATCH_BYTES = 4_194_304;
+
 /** The parts of several parents share a call if they expire within the same span of this length. */
 const SHARED_EXPIRY_MS = 10_000;
 
@@ -38,9 +41,7 @@ export class PartExpiry {
     this.#postponements = new CallBatcher<Postponement, undefined>(
       records.link.calls,
       records.clock,
-      {
-        call: (batch) => this.#postpone(batch),
-      },
+      { call: (batch) => this.#postpone(batch), maxBatchBytes: EXPIRY_BATCH_BYTES },
     );
   }
 
@@ -133,7 +134,6 @@ export class PartExpiry {
     await Promise.all(rewrites);
     await Promise.all(shortenedParts.map(({ id, version, storedBytes = 0 }) => {
       const ref = records.refOf(id, version!);
-      // Redis copies each record to compare its version, so its size counts.
       const ticket = { id: ref.id, bytes: storedBytes, caller: batchKey };
       return this.#postponements.submit({ ref, expiresAtMs }, ticket);
     }));

@@ -63,6 +63,8 @@ export interface CallBatcherOptions<Request, Answer> {
   call(requests: Request[], evenIfFull: boolean): Promise<readonly Answer[]>;
   /** If true, no call contains the same id twice. */
   readonly isDistinct?: boolean;
+  /** Replaces `MAX_BATCH_BYTES`, for requests whose bytes are not sent. */
+  readonly maxBatchBytes?: number;
   /** The number of calls that a lane may have in flight. Above 1, it keeps no order. */
   readonly maxInFlight?: number;
   /** Extracts the store's error from an answer, if `call` returns errors instead of rejecting. */
@@ -157,12 +159,12 @@ export class CallBatcher<Request, Answer> {
 
   #takeBatch({ unsent, loopCount }: Lane<Request, Answer>): Pending<Request, Answer>[] {
     // The server works on one share while this process encodes the next, or reads the last.
-    const { maxInFlight = 1 } = this.#options;
+    const { maxInFlight = 1, maxBatchBytes = MAX_BATCH_BYTES } = this.#options;
     const shareCount = 1 + maxInFlight - loopCount;
     const shareSize = Math.max(MIN_SHARE_SIZE, Math.ceil(unsent.size / shareCount));
     const maxSize = Math.min(MAX_BATCH_SIZE, shareSize);
     // The calls share a connection, and each one's timeout runs while those before it are sent.
-    const maxBytes = MAX_BATCH_BYTES / maxInFlight;
+    const maxBytes = maxBatchBytes / maxInFlight;
     const batch: Pending<Request, Answer>[] = [];
     const ids = new Set<string>();
     let bytes = 0;

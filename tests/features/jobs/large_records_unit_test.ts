@@ -152,7 +152,7 @@ test("a sweep asks for fewer records while they are large, and removes them all"
     assert.equal(await fixture.records(), 0);
   }));
 
-test("the expiry of a done parent's large parts is set for five parts per call", () =>
+test("the expiry of a done parent's large parts is set for four parts per call", () =>
   withJobs({}, async (fixture) => {
     const PARENT = "urn:babel:users:report";
     fixture.jobs.handle(JOB, () => resultOf("", LARGE_LENGTH)).handle(PARENT, () => "done");
@@ -167,5 +167,5 @@ test("the expiry of a done parent's large parts is set for five parts per call",
     await fixture.jobs.publish(PARENT, {}, { after });
     await fixture.run(10_000);
 
-    assert.deepEqual(partCounts, [5, 5, 2]);
+    assert.deepEqual(partCounts, [4, 4, 4]);
   }));

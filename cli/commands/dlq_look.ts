@@ -52,14 +52,6 @@ function printCauses(out: Session["out"], errorGroups: readonly Group[]): void {
   }
 }
 
-/**
- * Returns true if a group's filter quotes one of the CLI's own secrets, such as the broker's
- * password. `groups` uses a digest only for the secrets that it can recognize by their form.
- */
-function quotesSecret(out: Session["out"], { error, filter }: Group): boolean {
-  return out.redactStored(error) !== error && !/ fingerprint="#[0-9a-f]{16}"$/.test(filter);
-}
-
 /** The default of `--max` for a table on a terminal. Piped and JSON output have no limit. */
 export const MAX_TTY_ROWS = 50;
 
@@ -108,8 +100,7 @@ export function addDlqRead(dlq: CommandUnknownOpts, session: Session): void {
       if (out.json) {
         for (const row of largest) {
           const sample = await toPrintable(out, row.sample, reveal);
-          const filter = quotesSecret(out, row) ? out.redact(row.filter) : row.filter;
-          out.jsonLine({ ...row, sample, filter });
+          out.jsonLine({ ...row, sample });
         }
         return;
       }
@@ -121,8 +112,7 @@ export function addDlqRead(dlq: CommandUnknownOpts, session: Session): void {
       const summary = `${counted(result.matched)} in ${
         counted(result.groups.length, "group")
       }${shownSuffix}.`;
-      // Suggest a command that lists the largest group, unless its filter could expose a secret.
-      if (quotesSecret(out, largest[0])) return out.note(summary);
+      // Suggest a command that lists the largest group.
       out.note(`${summary} To list the largest group:`);
       const filter = shellFilter(largest[0].filter);
       out.note({ text: `  ${name} dlq ls ${shellWord(queue)} --where ${filter}`, style: "cyan" });

@@ -1,7 +1,8 @@
 /**
  * Masks a secret that an error prints after its name, as in `{ password: 'x' }`, `"token":"x"` or
  * `Authorization: Bearer x`. The same place often holds a reason, as in `password: Required`, which
- * stays visible.
+ * stays visible. It also masks secrets in command lines, XML and cookies, and those that have a
+ * well-known prefix.
  *
  * The text may be a _cause_: an error that grouping has cut off with `…`, and in which it has
  * replaced most words that contain a digit with `<id>` or `<n>`. Backslashes and lookaheads have
@@ -40,6 +41,73 @@ const AFTER_SCHEME = pattern`(${HEADER}(?:Bearer|Basic|Token) +)${BARE}+(?!${BAR
 const CREDENTIAL =
   pattern`(${HEADER}(?:[\w-]{1,32} +)??)(?=${BARE}{8})(?![a-z]{1,15}[.:)]?(?!${BARE}))${BARE}+`;
 
+/** A word that starts a reason or an explanation, and so is not taken for a secret. */
+const PROSE = new RegExp(
+  `(?:${
+    [
+      "required|requires|invalid|missing|empty|blank|expired|incorrect|wrong|mismatch|weak|unset",
+      "null|nil|none|undefined|true|false|yes|no|not|string|value|option|flag|argument|too",
+      "is|was|must|should|cannot|can|and|or|to|for|with|needs|expected|unknown|failed|denied",
+      "timeout|unauthorized|forbidden|econn[a-z]+|etimedout|[a-z]{0,40}(?:error|exception)",
+    ].join("|")
+  })(?![\\w-])`,
+);
+
+/** A password's name, unless it is the object of an action, as in `Cannot reset the password`. */
+const PASSWORD =
+  /pass(?:word|wd|phrase)(?<!\b(?:(?:re)?set|change|update|hash|verify|check|read|get) (?:the )?\w+)/;
+/** The start of a word that is neither prose, nor a number, a structure or a placeholder. */
+const UNUSUAL_WORD = pattern`(?!${PROSE})(?=[a-z])`;
+/** A password without a digit. A reason has more words, so this one must end its clause. */
+const LAST_WORD =
+  pattern`(${PASSWORD}: +)${UNUSUAL_WORD}${BARE}{0,200}[^\s"'\`,;\\)}\]:](?=[)}\]]{0,9}(?:$|[\r\n,;"']| [(}]| was ))`;
+/** The first word after a name that says whose password it is. */
+const SERVICE_PASSWORD =
+  pattern`(\b(?:db|database|admin|root|smtp)[ _-]${PASSWORD}: +)${UNUSUAL_WORD}${BARE}+`;
+
+/** A command's argument, with its quotes if it has any. */
+const ARGUMENT = /(?:\\?"[^"\n]{1,200}"|'[^'\n]{1,200}'|[^\s"'`]+)/;
+/** The argument after an option such as `--password`, but not a usage text's `<password>`. */
+const LONG_OPTION =
+  pattern`(--(?!no-)[a-z-]{0,30}(?:${NAME}) +)(?!-|${PROSE}|<(?!id>|n>))${ARGUMENT}`;
+/** MySQL's `-p`, which grouping may have made part of an `<id>`. `-P` is the port. */
+const MYSQL_OPTION = new RegExp(
+  String.raw`( -(?:p|(?=<id>)))(?<=\b(?:mysql|mariadb)[^\n|&]{0,300})${ARGUMENT.source}`,
+  "g",
+);
+/** The password in curl's `-u user:password`. */
+const CURL_LOGIN =
+  pattern`( (?:-u ?|--(?:proxy-)?user[ =])(?<=\bcurl\b[^|]{0,500})\\?["']?[^\s:]{0,100}:)[^\s"'\\]+`;
+
+/** The content of an XML element, up to its closing tag or the place where it was cut off. */
+const XML_ELEMENT =
+  pattern`(<[\w:.-]{0,40}(?:${NAME})(?: [^<>]{0,200})?>)(?:<!\[CDATA\[[^<]{0,4096}|(?:[^<]|<(?:id|n|email)>){1,4096})(?=</|…$)`;
+/** All the pairs and attributes of a `Cookie` or `Set-Cookie` header. */
+const COOKIES =
+  pattern`(cookies?${SEPARATOR}(?:\[ ?)?(?:\\{0,15}["'])?)[\w.<>-]{1,100}=${BARE}+(?:; ?${BARE}+){0,100}`;
+/** A key of Stripe, GitHub, GitLab, Slack, OpenAI or Anthropic. */
+const PREFIXED_KEY =
+  /\b([sr]k_(?:live|test)_|whsec_|gh[pousr]_|github_pat_|glpat-|xox[abprs]-|sk-(?:proj|ant)-)(?=[\w<>-]{6})[\w-]*(?:<(?:id|n)>[\w-]*){0,20}/g;
+/** The path of a Slack or Discord webhook, which is all that a sender needs. */
+const WEBHOOK = pattern`(hooks\.slack\.com/[a-z]{1,20}/|discord\.com/api/webhooks/)${BARE}+`;
+
+/** The patterns in the order of use. Each captures the text that stays before its secret. */
+const SECRETS: readonly RegExp[] = [
+  AFTER_SCHEME,
+  CREDENTIAL,
+  COOKIES,
+  QUOTED,
+  UNQUOTED,
+  LAST_WORD,
+  SERVICE_PASSWORD,
+  LONG_OPTION,
+  MYSQL_OPTION,
+  CURL_LOGIN,
+  XML_ELEMENT,
+  PREFIXED_KEY,
+  WEBHOOK,
+];
+
 /** Joins a raw text and other patterns into one that ignores case. */
 function pattern(text: TemplateStringsArray, ...parts: readonly RegExp[]): RegExp {
   return new RegExp(String.raw(text, ...parts.map(({ source }) => source)), "gi");
@@ -47,8 +115,5 @@ function pattern(text: TemplateStringsArray, ...parts: readonly RegExp[]): RegEx
 
 /** Replaces each printed secret with `***`. */
 export function maskPrintedSecrets(text: string): string {
-  return [AFTER_SCHEME, CREDENTIAL, QUOTED, UNQUOTED].reduce(
-    (masked, secret) => masked.replace(secret, "$1***"),
-    text,
-  );
+  return SECRETS.reduce((masked, secret) => masked.replace(secret, "$1***"), text);
 }

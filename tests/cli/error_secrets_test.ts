@@ -94,7 +94,7 @@ for (const fault of SECRET_FORMS) {
     const { store } = await new Shop().fail({ fault }, { fault: "timeout" }, { fault: "timeout" });
     const bq = new BabelQueue(memory({ store }));
     const [plain, secret] = (await groups(bq, "orders.dlq")).groups;
-    assert.match(plain!.filter, / fingerprint=timeout$/);
+    assert.match(plain!.filter, / fingerprint="#[0-9a-f]{16}"$/);
     assert.match(secret!.filter, / fingerprint="#[0-9a-f]{16}"$/);
     assert.equal((await planDrop(bq, "orders.dlq", { where: secret!.filter })).count, 1);
     await bq.close();

@@ -8,7 +8,6 @@
 
 import assert from "node:assert/strict";
 import { maskEncryptedText, redact } from "../../cli/text/secrets.ts";
-import { fingerprintOf, isCauseDigest } from "../../features/operations/model/fingerprint.ts";
 import { foldError } from "../../features/operations/model/fold_error.ts";
 import { test } from "../fixtures/harness.ts";
 import { assertExitCode } from "./command.ts";
@@ -35,14 +34,35 @@ const MASKED = {
   "Authorization: sk_live_sesame": "Authorization: ***",
   "{ authorization: 'Basic sesameAb==' }": "{ authorization: 'Basic ***' }",
   '{\\"Authorization\\":\\"Bearer sesame.a.b\\"}': '{\\"Authorization\\":\\"Bearer ***\\"}',
+  "db password: Sesame": "db password: ***",
+  "db password: Sesame refused by the host": "db password: *** refused by the host",
+  "login failed (password: sesame)": "login failed (password: ***)",
+  "password: sesame, user: app": "password: ***, user: app",
+  "password: Sesame was refused": "password: *** was refused",
+  "mysql -u app -pSesame -P3306 shop": "mysql -u app -p*** -P3306 shop",
+  "mysqldump -p'open sesame' shop": "mysqldump -p*** shop",
+  "mysql -pa1b!sesame": "mysql -p***",
+  "pg_dump --password Sesame shop": "pg_dump --password *** shop",
+  'deploy --api-token "open sesame"': "deploy --api-token ***",
+  "curl -s -u admin:Sesame https://example.com": "curl -s -u admin:*** https://example.com",
+  "curl --user 'admin:sesame'": "curl --user 'admin:***'",
+  "<password>open sesame 4</password>": "<password>***</password>",
+  '<wsse:Password Type="text">sesame</wsse:Password>':
+    '<wsse:Password Type="text">***</wsse:Password>',
+  "<apiKey><![CDATA[sesame]]></apiKey>": "<apiKey>***</apiKey>",
+  "Invalid API Key provided: sk_live_sesame": "Invalid API Key provided: sk_live_***",
+  "xoxb-12-34-sesame was revoked": "xoxb-*** was revoked",
+  "Cookie: theme=dark; sid=sesame was refused": "Cookie: *** was refused",
+  "{ 'set-cookie': [ 'sid=sesame; Path=/' ] }": "{ 'set-cookie': [ '***' ] }",
+  "POST https://hooks.slack.com/services/T01/B02/sesame failed":
+    "POST https://hooks.slack.com/services/*** failed",
 };
 
 for (const [error, masked] of Object.entries(MASKED)) {
-  test(`the secret in ${error} is hidden in the error, its cause and its filter`, () => {
+  test(`the secret in ${error} is hidden in the error and its cause`, () => {
     assert.equal(redact(error), masked);
     const cause = foldError(error);
-    assert.doesNotMatch(redact(cause), /sesame/);
-    assert.ok(isCauseDigest(fingerprintOf(cause)), `the filter quotes ${cause}`);
+    assert.doesNotMatch(redact(cause), /sesame/i);
   });
 }
 
@@ -62,6 +82,19 @@ const REASONS = [
   "Authorization: Required",
   "{ bypass: 'cache', pass: 2 }",
   "exited with signal = SIGTERM",
+  "Access denied for user app (using password: YES)",
+  "Cannot reset the password: Throttled",
+  "db password: not set",
+  "{ password: undefined }",
+  "password: Passwords do not match",
+  "mkdir -pv out",
+  "mysql -P 3306 -p shop",
+  "option --password is required",
+  "pg_dump --no-password shop",
+  "usage: login --password <password> <user>",
+  "docker run -u app:staff shop",
+  "task_live_update failed",
+  "Invalid cookie: signature mismatch",
 ];
 
 for (const reason of REASONS) {
@@ -84,6 +117,15 @@ const REPEATED = [
   "authorization:",
   " ",
   "\\",
+  "password:",
+  "mysql -p ",
+  " -p",
+  "--token a ",
+  "curl -u ",
+  "<token>",
+  "<token ",
+  "<token><![CDATA[",
+  "cookie:",
 ];
 
 for (const part of REPEATED) {

@@ -14,7 +14,7 @@ import { withoutSecrets } from "../../../internal/util/secrets.ts";
 import { quoteIfNeeded } from "../filter/fields.ts";
 import { compileSelection } from "../filter/access.ts";
 import { requireClient } from "../model/client_of.ts";
-import { fingerprintOf } from "../model/fingerprint.ts";
+import { digestOfCause } from "../model/fingerprint.ts";
 import { foldError } from "../model/fold_error.ts";
 import { causesIn } from "../model/frames.ts";
 import { explainNoMatch, type Look, LOOK_CHECKS, scan } from "./look.ts";
@@ -48,8 +48,8 @@ export interface Group {
   /** The group's first message in queue order. */
   readonly sample: FoundMessage;
   /**
-   * A filter that selects exactly these messages. It starts with the `where` option's text. If the
-   * error may quote a secret, the filter contains the error's digest instead of its text.
+   * A filter that selects exactly these messages. It starts with the `where` option's text, and
+   * contains the error's digest, because the error may quote a secret.
    */
   readonly filter: string;
 }
@@ -151,7 +151,7 @@ export async function groups(
   const bySize = [...tallies.values()].sort((a, b) => b.count - a.count).map((tally): Group => {
     const { urn, reason, error } = tally;
     const groupTerms = `urn=${quoteIfNeeded(urn)} reason=${quoteIfNeeded(reason)} fingerprint=${
-      quoteIfNeeded(fingerprintOf(error))
+      quoteIfNeeded(digestOfCause(error))
     }`;
     const { causes, ...group } = tally;
     const filter = `${baseFilter} ${groupTerms}`.trimStart();

@@ -121,7 +121,9 @@ body:has(#loading:not(:empty)) main { opacity: 0.6; cursor: progress; transition
   :root { --pad: 14px; }
   .bar, main { padding-inline: 14px; }
   .bar .field { order: 1; flex-basis: 100%; }
-  #theme { margin-left: auto; }
+  .top > .bar { column-gap: 2px; }
+  .brand { margin-right: auto; }
+  .brand .quiet { display: none; }
   h1, .heading h2 { font-size: 1.25rem; }
 }
 `;

@@ -83,6 +83,7 @@ a.title:hover { color: var(--accent); text-decoration: underline; }
 .urns.rows .number { padding-left: 0; }
 .workers thead th + th { width: 110px; }
 .workers thead th:nth-child(2) { width: 190px; }
+.schedules thead th:first-child { width: 24%; }
 .jobs thead th:nth-child(n + 3) { width: 130px; }
 .jobs.parts thead th:last-child { width: 200px; }
 

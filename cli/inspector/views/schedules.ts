@@ -38,7 +38,7 @@ export function scheduleList(site: Site, schedules: readonly Schedule[]): Html |
           })}">${displayText(
             name,
           )}</a>
-          <p class="quiet line"><code>${displayText(urn)}</code> to ${displayText(queue)}</p>
+          <p class="quiet"><code>${displayText(urn)}</code> to ${displayText(queue)}</p>
         </th>
         <td data-label="Rule">${rule ? html`<code>${displayText(ruleText(rule))}</code>` : "-"}</td>
         <td data-label="Last">${lastAtMs === undefined ? "-" : times(lastAtMs, rule)}</td>

@@ -34,6 +34,7 @@ import { parseLabel } from "../text/label.ts";
 import { redact } from "../text/secrets.ts";
 import { unseenText, unsureText } from "../text/words.ts";
 import { Consents } from "./consent.ts";
+import { DelayCounts } from "./delay_counts.ts";
 import { withWarningListener } from "./filter_warnings.ts";
 import { TimerJobs } from "./job_lookup.ts";
 import { listNewest } from "./newest.ts";
@@ -66,9 +67,11 @@ const TRACE_TIMEOUT_MS = 2_000;
 export function addReadRoutes(app: Hono, site: Site): void {
   const getAndPost = ["GET", "POST"];
   const consents = new Consents(site);
+  const delayCounts = new DelayCounts(site);
 
   app.get("/", async (c) => {
-    const overview = await site.allStats();
+    const counted = await site.allStats();
+    const overview = { ...counted, rows: await delayCounts.addTo(counted.rows) };
     const isEmpty = overview.rows.every((row) =>
       !row.ready && !row.delayed && !row.inFlight && !row.deadLetters
     );

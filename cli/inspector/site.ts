@@ -256,9 +256,12 @@ export class Site {
   /** Counts one queue for its own page. Unlike `stats`, it includes RabbitMQ's delay queues. */
   async queueStats(queue: string): Promise<QueueWithStatus> {
     const row = (await this.stats([queue]))[0]!;
-    const shouldRecount = this.countsDelayQueues &&
-      row.timers !== null && (row.timers ?? 0) <= MAX_RECOUNTED_TIMERS;
-    return shouldRecount ? (await this.stats([queue], false))[0]! : row;
+    return this.mayRecount(row) ? (await this.stats([queue], false))[0]! : row;
+  }
+
+  /** Returns true if a full count would add the broker's delay queues at a tolerable cost. */
+  mayRecount({ timers }: QueueStats): boolean {
+    return this.countsDelayQueues && timers !== null && (timers ?? 0) <= MAX_RECOUNTED_TIMERS;
   }
 
   /** Returns the client's queue, and every queue seen so far with a worker, a timer or a pause. */

@@ -6,7 +6,7 @@
  * @module
  */
 
-import { BabelQueue, type BabelQueueOptions, memory, MemoryStore } from "@bq/core";
+import { BabelQueue, type BabelQueueOptions, memory, MemoryStore, type RunOptions } from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
 import { eventually } from "../fixtures/harness.ts";
 import { folderWithConfig, type Ran, runBq, type Surroundings } from "./command.ts";
@@ -67,6 +67,16 @@ export class Crew {
     this.#runs.push(worker.run({ concurrency: 2 }));
     await eventually(async () => `${await this.store.workers(Date.now())}`.includes(name));
     return worker;
+  }
+
+  /** Resolves when the crew starts to close. */
+  get closing(): Promise<void> {
+    return this.#closing.promise;
+  }
+
+  /** Runs a client until the crew closes. */
+  run(worker: BabelQueue, options: RunOptions): void {
+    this.#runs.push(worker.run(options));
   }
 
   /** Publishes an order as a timer, and returns its id. */

@@ -107,8 +107,8 @@ function describePriority(live: readonly FoundWorker[]): string | undefined {
   if (heldBack.length === 0) return undefined;
   const ahead = new Set(heldBack.flatMap(({ waits }) => waits!.behind!));
   const names = formatNames([...ahead].map((queue) => ({ name: `'${queue}'` })));
-  return `In ${heldBack.length} of ${pluralize(live.length, "worker")}, no handler is free for ` +
-    `this queue, and a higher priority puts ${names} first ('priority').`;
+  return `In ${heldBack.length} of ${pluralize(live.length, "worker")}, this queue waits for a ` +
+    `handler, because a higher priority puts ${names} first ('priority').`;
 }
 
 function scopeOf({ isShared }: { readonly isShared: boolean }): string {

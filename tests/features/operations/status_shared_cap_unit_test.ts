@@ -58,7 +58,9 @@ test("the backlog behind a full cap is planned, and the cure is not to add worke
     const readStatus = async () => (await statuses(bq, { queues: ["imports"] }))[0]!.status;
 
     await fixture.clock.advance(130 * SECOND);
-    assert.equal((await readStatus()).label, "working");
+    const early = await readStatus();
+    assert.deepEqual([early.state, early.label, early.cure], ["working", "limited", undefined]);
+    assert.match(early.reason, /^The cap of 1 handler across all workers is full/);
 
     await fixture.clock.advance(800 * SECOND);
     const { label, planned, cure } = await readStatus();

@@ -27,6 +27,7 @@ import { eventually, test } from "../../fixtures/harness.ts";
 import { assertAccessible, inChromium } from "./browser.ts";
 
 const ZIP = "urn:shop:reports:zip";
+const CHAPTER = "urn:shop:reports:chapter";
 const PAGE = "urn:shop:reports:page";
 const HOUR_MS = 3_600_000;
 const PHONE = { viewport: { width: 375, height: 700 } };
@@ -103,7 +104,8 @@ testOnBothCompanions("the pages say what a cancel does to a parent and its parts
     await assertAccessible(page);
 
     await visit(page, "messages?queue=reports&timers=true");
-    assert.equal(await page.getByText("Cancelled, so it will not run").count(), 2);
+    // Only the part that was cancelled by itself has lost its timer.
+    assert.equal(await page.getByText("Cancelled, so it will not run").count(), 1);
     await page.getByRole("button", { name: /^Send all/ }).click();
     await page.getByText("This plan sends the timers of cancelled jobs").waitFor();
   });
@@ -114,8 +116,8 @@ testOnBothCompanions("a nested parent needs a retry after its parts had theirs",
   const jobs = new Jobs(bq).handle(ZIP, () => {}).handle(PAGE, () => {
     if (isBroken) throw new Error("no fonts");
   });
-  const chapter = { message: ZIP, data: {}, after: [{ message: PAGE, data: {} }] };
-  await jobs.publish(ZIP, {}, { messageId: "book", after: [chapter] });
+  jobs.handle(CHAPTER, () => {}, { after: () => [{ message: PAGE, data: {} }] });
+  await jobs.publish(ZIP, {}, { messageId: "book", after: [{ message: CHAPTER, data: {} }] });
   await consumeUntil(bq, "book", "failed");
   const chapterId = (await findJob(bq, "book"))!.failedParts![0]!.id;
   const pageId = (await findJob(bq, chapterId))!.failedParts![0]!.id;

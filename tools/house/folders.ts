@@ -142,6 +142,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "api/run_options.ts",
     "api/stop_signal.ts",
     "api/summary.ts",
+    "api/waits.ts",
     "babel_queue.ts",
     "connection/connection.ts",
     "connection/transport_argument.ts",

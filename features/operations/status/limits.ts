@@ -76,7 +76,7 @@ function describeKeyCaps(keys: readonly KeyLoad[]): string | undefined {
 }
 
 function describeFullCap(live: readonly FoundWorker[]): string | undefined {
-  const cap = live.find(({ waits }) => waits?.fullCap)?.waits!.fullCap;
+  const cap = live.find(({ waits }) => waits?.fullCap)?.waits?.fullCap;
   if (cap === undefined) return undefined;
   return `The cap of ${pluralize(cap, "handler")} across all workers is full ` +
     "('concurrency.shared.max').";

@@ -162,6 +162,7 @@ const SCENARIOS: Record<string, Scenario> = {
   "a backlog grows on a broker that hides its age": { ...GROWING_BACKLOG, hidesAge: true },
   "a backlog grows while a handler slot is free": {
     ...GROWING_BACKLOG,
+    expected: /^key backlog.*concurrency.fair.* falling behind.* Add workers/,
     options: { concurrency: { max: 11, perKey: 10, key: () => "one", lookAhead: 1 } },
   },
   "the only worker died inside a handler": {

@@ -56,7 +56,8 @@ test("a job's page links to the dead letter of a failed part, and can cancel the
       await page.getByText("This also cancels 1 unfinished part").waitFor();
       await assertAccessible(page);
       await page.getByRole("button", { name: "Cancel the job" }).click();
-      await page.locator(".chip").getByText("cancelled").waitFor();
+      await page.locator("dl .chip").getByText("cancelled").waitFor();
+      await page.locator("#parts .chip").getByText("cancelled").waitFor();
     });
     assert.equal((await jobs.status("report-7"))?.state, "cancelled");
   } finally {

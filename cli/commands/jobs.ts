@@ -25,6 +25,7 @@ import {
   cancelEffect,
   FAILURES_EXPIRE,
   filterOf,
+  hasOutdatedPartError,
   isUnfinished,
   JOB_STATES,
   jobProgress,
@@ -36,6 +37,7 @@ import {
   noneFound,
   otherPartsLabel,
   partCounts,
+  PARTS_WERE_RETRIED,
   progressOf,
   retryLine,
   SEARCH_CUT,
@@ -288,7 +290,7 @@ function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
     Progress: progressOf(job),
     Parts: partCounts(job),
     "Part of": job.parentId,
-    Error: formatError(out, job),
+    Error: hasOutdatedPartError(job) ? PARTS_WERE_RETRIED : formatError(out, job),
     Cause: job.cause && out.redact(oneLineError(job.cause)),
   });
   for (const [name, value] of fields) {

@@ -86,6 +86,10 @@ export function wasDropped({ state, error }: FoundJob): boolean {
   return state === "failed" && error?.message === "An operator has dropped its message";
 }
 
+/** Replaces the error of a job for which `hasOutdatedPartError` is true. */
+export const PARTS_WERE_RETRIED =
+  "Its failed parts have since been retried. This job itself needs a retry.";
+
 /** Returns true if a parent failed because of a part, and no part is failed any more. */
 export function hasOutdatedPartError({ id, state, parts, error }: FoundJob): boolean {
   if (state !== "failed" || parts?.failed !== 0 || error === undefined) return false;

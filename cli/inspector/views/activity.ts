@@ -63,7 +63,7 @@ export function activity(
   `;
   const emptyText = timersError
     ? "The workers' reports are unknown while the companion store is down."
-    : "No running worker has reported a handled or failed message.";
+    : "No message has been handled or has failed in a worker that is still running.";
   const emptyNotice = html`<p class="none quiet">${emptyText}</p>`;
   return html`
     <div class="card activity">

@@ -15,6 +15,7 @@ import {
   isUnfinished,
   otherPartsLabel,
   partCounts,
+  PARTS_WERE_RETRIED,
   progressOf,
   retryLine,
   wasDropped,
@@ -188,9 +189,7 @@ export function cancelPage(site: Site, job: JobDetails): Html {
 /** Renders a job's last error and its causes, if it has an error. */
 export function jobError(job: JobDetails): Html | undefined {
   const { error, cause } = job;
-  if (hasOutdatedPartError(job)) {
-    return failure("Its failed parts have since been retried. This job itself needs a retry.", []);
-  }
+  if (hasOutdatedPartError(job)) return failure(PARTS_WERE_RETRIED, []);
   return error && failure(`${error.name}: ${error.message}`, cause ? [cause] : []);
 }
 

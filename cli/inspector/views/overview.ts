@@ -221,7 +221,7 @@ export function statusLine(status: QueueStatus): Html {
 /** Says that nothing is broken, if all that holds a queue back is intentional. */
 export function intentionalLine({ status, further }: QueueWithStatus): Html | false {
   return [status, ...further].every(({ planned }) => planned) &&
-    html`<p class="status quiet">This wait is intentional. No fault has been detected.</p>`;
+    html`<p class="status quiet">A limit or a pause causes this wait. No fault has been detected.</p>`;
 }
 
 function ratesLine({ handled, failed }: NonNullable<QueueWithStatus["perMinute"]>): Html | false {

@@ -91,7 +91,7 @@ function describeRateLimits(limits: readonly ReachedLimit[]): string | undefined
   const rates = [...new Set(limits.map(formatRate))].slice(0, 3).join(" or of ");
   const cost = limits.find(({ cost }) => cost !== undefined)?.cost;
   return `Messages wait for the rate limit of ${rates} ('rateLimit').` +
-    (cost === undefined ? "" : ` The last one refused costs ${pluralize(cost, "unit")}.`);
+    (cost === undefined ? "" : ` A waiting message costs ${pluralize(cost, "unit")}.`);
 }
 
 function formatRate(limit: ReachedLimit): string {
@@ -107,8 +107,8 @@ function describePriority(live: readonly FoundWorker[]): string | undefined {
   if (heldBack.length === 0) return undefined;
   const ahead = new Set(heldBack.flatMap(({ waits }) => waits!.behind!));
   const names = formatNames([...ahead].map((queue) => ({ name: `'${queue}'` })));
-  return `In ${heldBack.length} of ${pluralize(live.length, "worker")}, this queue waits for a ` +
-    `handler, because a higher priority puts ${names} first ('priority').`;
+  return `In ${heldBack.length} of ${pluralize(live.length, "worker")}, this queue shares its ` +
+    `handler slots with ${names}, whose messages take them first ('priority').`;
 }
 
 function scopeOf({ isShared }: { readonly isShared: boolean }): string {

@@ -101,7 +101,7 @@ pageTest("a queue behind a higher priority is limited before it stalls", async (
 
   const text = await read("./", /reports working 1 worker, 2 running handlers/);
 
-  assert.match(text, /exports limited In 1 of 1 worker, .* puts 'reports' first/);
+  assert.match(text, /exports limited In 1 of 1 worker, .* slots with 'reports', whose messages/);
   await read("workers?queue=exports", /limited waiting for queues with a higher priority/);
 });
 

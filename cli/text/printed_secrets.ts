@@ -48,6 +48,8 @@ const PROSE = new RegExp(
       "required|requires|invalid|missing|empty|blank|expired|incorrect|wrong|mismatch|weak|unset",
       "null|nil|none|undefined|true|false|yes|no|not|string|value|option|flag|argument|too",
       "is|was|must|should|cannot|can|and|or|to|for|with|needs|expected|unknown|failed|denied",
+      "short|mandatory|bad|rejected|connection|authentication|access ?denied|notfound",
+      "parameter|provided|given|instead|in|(?:min|max)length",
       "timeout|unauthorized|forbidden|econn[a-z]+|etimedout|[a-z]{0,40}(?:error|exception)",
     ].join("|")
   })(?![\\w-])`,
@@ -61,9 +63,11 @@ const UNUSUAL_WORD = pattern`(?!${PROSE})(?=[a-z])`;
 /** A password without a digit. A reason has more words, so this one must end its clause. */
 const LAST_WORD =
   pattern`(${PASSWORD}: +)${UNUSUAL_WORD}${BARE}{0,200}[^\s"'\`,;\\)}\]:](?=[)}\]]{0,9}(?:$|[\r\n,;"']| [(}]| was ))`;
+/** A word that starts with a symbol, or is a number too long for a status code. */
+const SYMBOL_OR_NUMBER = /(?=[!@#$%^&_+~]|\d{6})/;
 /** The first word after a name that says whose password it is. */
 const SERVICE_PASSWORD =
-  pattern`(\b(?:db|database|admin|root|smtp)[ _-]${PASSWORD}: +)${UNUSUAL_WORD}${BARE}+`;
+  pattern`(\b(?:db|database|admin|root|smtp)[ _-]${PASSWORD}: +)(?:${UNUSUAL_WORD}|${SYMBOL_OR_NUMBER})${BARE}+`;
 
 /** A command's argument, with its quotes if it has any. */
 const ARGUMENT = /(?:\\?"[^"\n]{1,200}"|'[^'\n]{1,200}'|[^\s"'`]+)/;
@@ -75,16 +79,30 @@ const MYSQL_OPTION = new RegExp(
   String.raw`( -(?:p|(?=<id>)))(?<=\b(?:mysql|mariadb)[^\n|&]{0,300})${ARGUMENT.source}`,
   "g",
 );
-/** The password in curl's `-u user:password`. */
+/** The password in curl's `-u user:password`, also after other flags, as in `-su`. */
 const CURL_LOGIN =
-  pattern`( (?:-u ?|--(?:proxy-)?user[ =])(?<=\bcurl\b[^|]{0,500})\\?["']?[^\s:]{0,100}:)[^\s"'\\]+`;
+  pattern`( (?:-u ?|-[fiklsv]{1,6}u |--(?:proxy-)?user[ =])\\?["']?[^\s:]{0,100}:)(?<=\bcurl\b[^|]{0,600})[^\s"'\\]+`;
 
-/** The content of an XML element, up to its closing tag or the place where it was cut off. */
+/** An element's attributes, in which grouping may have put placeholders. */
+const XML_ATTRIBUTES = /(?: (?:[^<>]|<(?:id|n|email)>){0,200})?/;
+/**
+ * The content of an XML element, up to its closing tag or the place where it was cut off. Prose
+ * after a placeholder, as in `expected <token> but found`, is no content.
+ */
 const XML_ELEMENT =
-  pattern`(<[\w:.-]{0,40}(?:${NAME})(?: [^<>]{0,200})?>)(?:<!\[CDATA\[[^<]{0,4096}|(?:[^<]|<(?:id|n|email)>){1,4096})(?=</|…$)`;
+  pattern`(<[\w:.-]{0,40}(?:${NAME})${XML_ATTRIBUTES}>)(?! [a-z]+ [a-z])(?:<!\[CDATA\[[^<]{0,4096}|(?:[^<]|<(?:id|n|email)>){1,4096})(?=</|…$)`;
+/** A cookie's name and `=`. */
+const COOKIE_NAME = /[\w.<>-]{1,100}=/;
+/** A cookie's value, which may be quoted or empty. */
+const COOKIE_VALUE = pattern`(?:\\{0,15}"[\w%+/<-]${BARE}{0,4096}\\{0,15}"|${BARE}*)`;
+/** A further pair or attribute of the same header. Only a date contains spaces and a comma. */
+const NEXT_PAIR =
+  pattern`; ?(?:expires=\w{3}, [^;"'\\\n]{1,30}GMT|${COOKIE_NAME}${COOKIE_VALUE}|${BARE}+)`;
+/** The first pair of the next header in an array, which is how Node.js holds `Set-Cookie`. */
+const NEXT_HEADER = pattern`\\{0,15}["'],\s{0,20}\\{0,15}["']${COOKIE_NAME}${COOKIE_VALUE}`;
 /** All the pairs and attributes of a `Cookie` or `Set-Cookie` header. */
 const COOKIES =
-  pattern`(cookies?${SEPARATOR}(?:\[ ?)?(?:\\{0,15}["'])?)[\w.<>-]{1,100}=${BARE}+(?:; ?${BARE}+){0,100}`;
+  pattern`(cookies?${SEPARATOR}(?:\[\s{0,20})?(?:\\{0,15}["'])?)${COOKIE_NAME}${COOKIE_VALUE}(?:${NEXT_PAIR}|${NEXT_HEADER}){0,100}`;
 /** A key of Stripe, GitHub, GitLab, Slack, OpenAI or Anthropic. */
 const PREFIXED_KEY =
   /\b([sr]k_(?:live|test)_|whsec_|gh[pousr]_|github_pat_|glpat-|xox[abprs]-|sk-(?:proj|ant)-)(?=[\w<>-]{6})[\w-]*(?:<(?:id|n)>[\w-]*){0,20}/g;

@@ -54,6 +54,15 @@ const MASKED = {
   "xoxb-12-34-sesame was revoked": "xoxb-*** was revoked",
   "Cookie: theme=dark; sid=sesame was refused": "Cookie: *** was refused",
   "{ 'set-cookie': [ 'sid=sesame; Path=/' ] }": "{ 'set-cookie': [ '***' ] }",
+  "{ 'set-cookie': [\n  'a=b; Expires=Wed, 21 Oct 2026 07:28:00 GMT',\n  'sid=sesame'\n] }":
+    "{ 'set-cookie': [\n  '***'\n] }",
+  '{"set-cookie":["a=b; Path=/","sid=sesame"],"age":"1"}': '{"set-cookie":["***"],"age":"1"}',
+  'Cookie: theme=; sid="sesame"': "Cookie: ***",
+  "curl -su admin:sesame https://example.com": "curl -su admin:*** https://example.com",
+  "db password: !sesame": "db password: ***",
+  "db password: 12345678": "db password: ***",
+  '<Password Type="http://example.com/2004/01">sesame</Password>':
+    '<Password Type="http://example.com/2004/01">***</Password>',
   "POST https://hooks.slack.com/services/T01/B02/sesame failed":
     "POST https://hooks.slack.com/services/*** failed",
 };
@@ -94,6 +103,12 @@ const REASONS = [
   "usage: login --password <password> <user>",
   "docker run -u app:staff shop",
   "task_live_update failed",
+  "database password: connection refused",
+  "db password: authentication failed",
+  "Cannot load database password: AccessDenied",
+  "Failed to decrypt db password: bad padding",
+  "The --token parameter is deprecated",
+  "Unexpected <token> at line 1, expected </a>",
   "Invalid cookie: signature mismatch",
 ];
 
@@ -125,6 +140,8 @@ const REPEATED = [
   "<token>",
   "<token ",
   "<token><![CDATA[",
+  " -u ",
+  'cookie:a="b',
   "cookie:",
 ];
 

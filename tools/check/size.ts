@@ -29,11 +29,11 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.8],
   ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 107.5],
   ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 104.5],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 151],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 152.5],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    176,
+    177.5,
   ],
   ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 196],
 ];

@@ -5,7 +5,7 @@
  * @module
  */
 
-import type { KeyLoad, ReachedLimit } from "../../../runtime/api/waits.ts";
+import type { ReachedLimit } from "../../../runtime/api/waits.ts";
 import type { QueueState, QueueStatus } from "../model/queue_status.ts";
 import { busiestKeys, type FoundWorker } from "../reading/workers.ts";
 import { type Facts, formatNames, pluralize } from "./detectors.ts";
@@ -27,7 +27,7 @@ export function detectLimit({ counts, work }: Facts, state: QueueState): QueueSt
   // A message that a key's rate limit has refused may wait as a delayed message.
   const waitsForRate = hasWaiting || (counts.delayed > 0 && limits.some(isRefusal));
   const sentences = [
-    hasWaiting && describeKeyCaps(busiestKeys(live)),
+    hasWaiting && describeKeyCaps(live),
     hasWaiting && describeFullCap(live),
     waitsForRate && describeRateLimits(limits),
     hasWaiting && describePriority(live),
@@ -64,11 +64,15 @@ export function detectKeyBacklog(
   };
 }
 
-function describeKeyCaps(keys: readonly KeyLoad[]): string | undefined {
-  const capped = keys.filter(({ isAtCap }) => isAtCap);
+function describeKeyCaps(live: readonly FoundWorker[]): string | undefined {
+  const capped = busiestKeys(live).filter(({ isAtCap }) => isAtCap);
+  const hasFreeSlot = live.some(({ runningCount, concurrency }) => runningCount < concurrency);
   // Under `fair`, a capped key's backlog is in the companion, and the worker may hold none of it.
-  // But a key with a single message is always at a cap of 1, and delays nothing.
-  const [first, ...others] = capped.filter(({ waiting, cap }) => waiting > 0 || cap > 1);
+  // But a key with a single message is always at a cap of 1, and delays nothing. And
+  // without a free slot, the messages outside the workers would wait under any cap.
+  const [first, ...others] = capped.filter(({ waiting, cap }) =>
+    waiting > 0 || (cap > 1 && hasFreeSlot)
+  );
   if (first === undefined) return undefined;
   const subject = others.length === 0 ? "One key is at its cap" : "Several keys are at their cap";
   const option = first.isShared ? "concurrency.shared.perKey" : "concurrency.perKey";

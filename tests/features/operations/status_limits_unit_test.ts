@@ -101,3 +101,12 @@ test("a key backlog is a problem only while the key fills the worker", () =>
     await fixture.clock.advance(190 * SECOND);
     assert.equal((await read(bq, "paid")).status.label, "limited");
   }));
+
+test("a key at its cap does not explain a wait while every slot is in use", () =>
+  withFixture(BROKERS.redis, async (fixture) => {
+    const bq = startWorker(fixture, { queue: "paid", concurrency: { max: 4, key, perKey: 2 } });
+    const others = Array.from({ length: 50 }, (_, index) => `customer ${index}`);
+    await publish(bq, "paid", ["acme", "acme", ...others]);
+    await fixture.clock.advance(6 * SECOND);
+    assert.equal((await read(bq, "paid")).status.label, "working");
+  }));

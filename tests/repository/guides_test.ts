@@ -1,6 +1,6 @@
 /**
- * Runs the samples in `docs/guides/` on a real Redis, both as written and with the recommended
- * production settings.
+ * Runs the samples in `docs/core.md` and `docs/guides/` on a real Redis, both as written and with
+ * the recommended production settings.
  *
  * A guide's _main example_ consists of the samples that have a file name, such as `worker.ts` and
  * `app.ts`.
@@ -20,15 +20,12 @@ import { withProductionSettings } from "./production_settings.ts";
 
 /** A text that the worker or the application of each guide prints. */
 const EXPECTED_OUTPUT = {
-  "publishing.md": "shipping 1042",
-  "handling.md": "shipping 1042",
-  "worker.md": "shipping 1042",
-  "retries.md": "shipped on attempt 2",
-  "jobs.md": "report.pdf",
-  "delays.md": "reminding user 7",
-  "schedules.md": "tick of sync",
-  "fair-queues.md": "imported a row for small",
-  "batches.md": "inserting /a",
+  "core.md": "shipped 1042 on attempt 2",
+  "guides/jobs.md": "report.pdf",
+  "guides/delays.md": "reminding user 7",
+  "guides/schedules.md": "tick of sync",
+  "guides/fair-queues.md": "imported a row for small",
+  "guides/batches.md": "inserting /a",
 };
 
 const RUN_ARGS = ["run", "--no-prompt", "--allow-net=127.0.0.1", "--allow-env"];
@@ -42,7 +39,7 @@ function createScratchFolder(): string {
 /** Returns the code of each whole file of a guide, by the file's name. */
 function readSampleFiles(page: string, url: string): Map<string, string> {
   const files = new Map<string, string>();
-  for (const { code } of readSamples(`docs/guides/${page}`)) {
+  for (const { code } of readSamples(`docs/${page}`)) {
     const name = parseSampleFileName(code);
     if (name) files.set(name, code.replaceAll("redis://localhost:6379", url));
   }

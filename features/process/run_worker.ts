@@ -127,9 +127,11 @@ class WorkerProcess {
     const threadGroup = threads && this.#startThreads(threads);
     const source = threadGroup ?? this.#bq;
     if (probes) this.#serveProbes(source, probes, this.#services);
-    // A process's signal prints what is in flight after Ctrl-C, which is no part of `onEvent`'s log.
-    const isQuiet = this.#summary.hasListener && signal === undefined && !starterOfThread();
-    if (!isQuiet) announceRun(stopSignal, source);
+    // After Ctrl-C, a signal that knows the client prints what is still in flight. A program with
+    // `onEvent` has its own log, so the signal that was created here must print nothing.
+    const ownsProcessSignal = signal === undefined && starterOfThread() === undefined;
+    const mustNotPrint = ownsProcessSignal && this.#summary.hasListener;
+    if (!mustNotPrint) announceRun(stopSignal, source);
     const consuming = threadGroup ?? this.#consume(runOptions);
     this.#services.start();
     // A relay connects only when it has a row, so a wrong password would go unnoticed until then.

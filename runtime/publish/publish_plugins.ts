@@ -58,7 +58,7 @@ export interface Encoded extends Prepared {
   readonly traceId: string;
   /** `meta.created_at`. */
   readonly createdAtMs: number;
-  /** True if the body has `meta.bq_bigint`. */
+  /** True if the body has `meta.bq_bigint`; see `BIGINT_MARK`. */
   readonly hasBigintMark: boolean;
   readonly options: MessageOptions;
   /** True if a store found that no message was needed. See {@linkcode PublishContext.unsent}. */
@@ -191,8 +191,9 @@ export class PublishMessage implements PublishContext {
       meta: this.meta,
       messageId: id,
       notPortable: warnNotPortable,
-      // Decoding has made every long integer a `bigint`, so the first encoding decides. If that had
-      // none, any `bigint` is a plugin's own.
+      // Plugins see every long integer as a `bigint`, even one that was published as a number, so
+      // `data` cannot tell whether the body needs the mark. Keep the original body's choice. If that
+      // body had no long integer, leave it to the encoder, which marks a `bigint` that a plugin added.
       hasBigintMark: mayHoldLongInteger(originalOutgoing.body) ? hasBigintMark : undefined,
     }).body;
     const options = {

@@ -150,6 +150,38 @@ interface Replaced extends Pick<ReplacementResult, "holders"> {
   readonly timer: StoredTimer;
 }
 
+/** What a correction has found under its id. */
+interface ReplacedSeries {
+  readonly id: string;
+  /** The correction's own version. */
+  readonly version: string;
+  /** The holders that belong to other series. */
+  readonly oldHolders: readonly Holder[];
+  /** True if the write was resent after a lost connection, and so has found its own series. */
+  readonly wasResent: boolean;
+}
+
+/** Returns undefined if the correction has found nothing. */
+function toReplacedSeries({ timer, holders: found }: Replaced): ReplacedSeries | undefined {
+  const holders = found.flatMap((holder) => toHolder(holder) ?? []);
+  if (holders.length === 0) return undefined;
+  const version = decodeTimer(timer.data).messageVersion!;
+  const oldHolders = holders.filter(({ held }) => !isInSeriesOf(held, version));
+  return { id: timer.id, version, oldHolders, wasResent: oldHolders.length < holders.length };
+}
+
+/** Returns the counter's value that ends the old series, or undefined if it can have no retries. */
+function counterThatEnds({ version, oldHolders, wasResent }: ReplacedSeries): string | undefined {
+  // What the first write replaced is unknown, so assume that it had retries.
+  if (wasResent) return version;
+  const oldTimers = oldHolders.flatMap(({ held }) => held?.messageVersion ? [held] : []);
+  if (oldTimers.every(isCorrection)) return undefined;
+  // Raise it only just above the replaced series. A concurrent correction with a lower rank may
+  // have replaced this one by now, and a higher counter would drop its retries and next runs.
+  const oldRank = Math.max(...oldTimers.map(({ messageVersion }) => rankOf(messageVersion!)));
+  return `${Math.min(oldRank + 1, rankOf(version))}`;
+}
+
 /**
  * Removes and reports the retries that corrections have replaced. It also raises the counters,
  * because more retries may wait under their own ids, and a worker of 0.18.0 or earlier judges those
@@ -159,22 +191,11 @@ async function endReplacedSeries(
   replaced: readonly Replaced[],
   { store, nowMs, signal, onDropped }: VersionCall,
 ): Promise<void> {
-  const retries: Holder[] = [];
-  const changes = replaced.flatMap(({ timer, holders: found }) => {
-    const holders = found.flatMap((holder) => toHolder(holder) ?? []);
-    if (holders.length === 0) return [];
-    const version = decodeTimer(timer.data).messageVersion!;
-    // A write that is resent after a lost connection can find its own series, whose retry must
-    // stay. What the first write replaced is then unknown, so assume that there are retries.
-    const oldHolders = holders.filter(({ held }) => !isInSeriesOf(held, version));
-    retries.push(...oldHolders.filter(isRetry));
-    if (oldHolders.length < holders.length) return counterRaise(timer.id, version);
-    const oldTimers = oldHolders.flatMap(({ held }) => held?.messageVersion ? [held] : []);
-    if (oldTimers.every(isCorrection)) return [];
-    // Raise it only just above the replaced series. A concurrent correction with a lower rank may
-    // have replaced this one by now, and a higher counter would drop its retries and next runs.
-    const oldRank = Math.max(...oldTimers.map(({ messageVersion }) => rankOf(messageVersion!)));
-    return counterRaise(timer.id, `${Math.min(oldRank + 1, rankOf(version))}`);
+  const series = replaced.flatMap((one) => toReplacedSeries(one) ?? []);
+  const retries = series.flatMap(({ oldHolders }) => oldHolders.filter(isRetry));
+  const changes = series.flatMap((one) => {
+    const counter = counterThatEnds(one);
+    return counter === undefined ? [] : counterRaise(one.id, counter);
   });
   if (changes.length === 0) return;
   await Promise.allSettled([

@@ -75,8 +75,10 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/toolchain
       - run: npm ci --no-audit --no-fund
+      # The `~` ranges are widened, to learn early whether a client's next minor version works.
       - name: Take the newest version in each range
         run: |
+          sed -i 's/@~/@^/; s/": "~/": "^/' deno.json transports/*/deno.json transports/*/package.json tools/development/package.json
           rm deno.lock
           npx deno install
           git diff --unified=0 deno.lock

@@ -47,6 +47,9 @@ const nestjs: Manifest = JSON.parse(read("nestjs/package.json"));
 const brokerFolders = members.filter((path) => path.startsWith("transports/"));
 const brokers = brokerFolders.map((path): Manifest => JSON.parse(read(`${path}/package.json`)));
 
+/** The transports use undocumented members of these clients, which a minor version may change. */
+const CLIENTS_WITH_PATCHES = ["@azure/service-bus", "@platformatic/kafka", "kafkajs", "rhea"];
+
 /**
  * The npm range for each Deno specifier below version 1. They differ because a caret would allow no
  * later minor version, and a Deno specifier cannot have two bounds.
@@ -83,7 +86,8 @@ for (const folder of ["", ...members.map((path) => `${path}/`)]) {
       // An alias, such as `postgres-3`, is the whole specifier in both files.
       if (!target.startsWith(`npm:${name}@`)) return [name, target] as const;
       if (target in PRE_1_0_RANGES) return [name, PRE_1_0_RANGES[target]] as const;
-      assert.ok(target.startsWith(`npm:${name}@^`), `${name} has no caret range: ${target}`);
+      const operator = CLIENTS_WITH_PATCHES.includes(name) ? "~" : "^";
+      assert.ok(target.startsWith(`npm:${name}@${operator}`), `${target} lacks '${operator}'`);
       return [name, target.slice(`npm:${name}@`.length)] as const;
     });
     // Deno has no peers, and a project that links the clone does not see the root's `scopes`. So

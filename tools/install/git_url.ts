@@ -104,12 +104,14 @@ async function checkBunCompile(project: Project, installHints: readonly string[]
 }
 
 /**
- * Returns a client's name and major version, such as `amqplib@2`, as the install hint for a missing
- * client must show them. Returns `undefined` for `WebSocket`, which is not a package.
+ * Returns a client's name and version, such as `amqplib@2` or `rhea@3.0`, as the install hint for a
+ * missing client must show them. Returns `undefined` for `WebSocket`, which is not a package.
  */
 function clientSpecifier(client: string): string | undefined {
   const range = clientRanges()[client];
-  return range && `${client}@${range.slice(1).split(".")[0]}`;
+  if (range === undefined) return undefined;
+  const partCount = range.startsWith("~") ? 2 : 1;
+  return `${client}@${range.slice(1).split(".", partCount).join(".")}`;
 }
 
 /** Commits the working tree, with uncommitted changes, to a new repository. Returns its path. */

@@ -166,7 +166,7 @@ async function loadClientFactory(
   const sdk = await importClient(
     "@azure/service-bus",
     () => import("@azure/service-bus").catch(rethrow),
-    "7",
+    "7.10",
   );
   const { namespace: { host, emulator, login }, clientOptions = {} } = options;
   // The SDK requires a key in the connection string. `setTokenProvider` below replaces this placeholder.

@@ -99,8 +99,8 @@ export async function dial(
   const { default: rhea } = await importClient(
     "rhea",
     () => import("rhea").catch(rethrow),
-    // The major version to suggest installing if rhea is missing.
-    "3",
+    // The version to suggest installing if rhea is missing.
+    "3.0",
   );
   const container = rhea.create_container();
   let socket: Socket | undefined;

@@ -44,7 +44,20 @@ test("a kafkajs with different internals can publish but not peek, and a warning
   assert.match(warning.message, /internals differ from those of kafkajs 2\.2\.4/);
 });
 
-for (const name of ["kGetApi", "Reader", "Consumer"]) {
+for (
+  const name of [
+    "kGetApi",
+    "kGetConnection",
+    "Reader",
+    "Writer",
+    "Consumer",
+    "Admin",
+    "createAPI",
+    "MultipleErrors",
+    "consumerGroupDescribeV0",
+    "offsetCommitV4",
+  ]
+) {
   test(`a @platformatic/kafka without ${name} causes a fatal error that names the supported version`, async () => {
     const module = await load();
     assert.throws(() => assertInternals({ ...module, [name]: undefined }), {
@@ -53,3 +66,11 @@ for (const name of ["kGetApi", "Reader", "Consumer"]) {
     });
   });
 }
+
+test("another major version of @platformatic/kafka is refused, even if it has every member", async () => {
+  const module = await load();
+  const withVersion = (version: string) => ({ ...module, clientSoftwareVersion: version }) as never;
+  assert.throws(() => assertInternals(withVersion("3.0.0")), { fatal: true });
+  assert.throws(() => assertInternals(withVersion("20.0.0")), { fatal: true });
+  assertInternals(withVersion("2.21.0"));
+});

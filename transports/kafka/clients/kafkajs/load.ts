@@ -10,7 +10,7 @@ import { COMPRESSIONS, loadCodecs } from "../../records/codecs.ts";
 
 /** Returns kafkajs's default export, because its named exports are incomplete on some platforms. */
 export async function loadKafkajs(): Promise<typeof import("kafkajs")> {
-  return (await importClient("kafkajs", () => import("kafkajs").catch(rethrow), "2")).default;
+  return (await importClient("kafkajs", () => import("kafkajs").catch(rethrow), "2.2")).default;
 }
 
 interface KafkajsCodec {

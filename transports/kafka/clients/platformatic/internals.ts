@@ -30,7 +30,8 @@ import { readFromLeader } from "../leader_read.ts";
 import { type HostChooser, HostOrder } from "./host_order.ts";
 
 /** The library version that the patches are tested with. */
-const TESTED_MINOR = "2.20";
+const TESTED_MAJOR = "2";
+const TESTED_MINOR = `${TESTED_MAJOR}.20`;
 /** A partition's error codes in a produce response: NONE and NOT_LEADER_OR_FOLLOWER. */
 const NO_ERROR = 0;
 const NOT_LEADER = 6;
@@ -43,21 +44,31 @@ export type PlatformaticModule = typeof import("@platformatic/kafka");
 export async function load(): Promise<PlatformaticModule> {
   const name = "@platformatic/kafka";
   return assertInternals(
-    await importClient(name, () => import("@platformatic/kafka").catch(rethrow), "2"),
+    await importClient(name, () => import("@platformatic/kafka").catch(rethrow), TESTED_MINOR),
   );
 }
 
 /**
- * Returns `module` if it has the internals that this file uses.
+ * Returns `module` if it has the tested major version, and the internals that this file uses.
  *
  * @throws {ConnectionError} `fatal` otherwise, because the library would deliver aborted records.
  */
 export function assertInternals(module: PlatformaticModule): PlatformaticModule {
-  const prototype = module.Consumer?.prototype ?? {};
-  const members = [prototype[module.kGetApi], module.Reader?.from];
-  if ("connections" in prototype && members.every((member) => typeof member === "function")) {
-    return module;
-  }
+  const consumer = module.Consumer?.prototype ?? {};
+  const functions = [
+    consumer[module.kGetApi],
+    module.Admin?.prototype[module.kGetConnection],
+    module.Reader?.from,
+    module.Writer?.create,
+    module.createAPI,
+    module.MultipleErrors,
+  ];
+  // Reading a codec's members would load it and print a deprecation warning, even in a publisher.
+  const codecs = [module.consumerGroupDescribeV0, module.offsetCommitV4];
+  const hasMembers = "connections" in consumer && codecs.every((codec) => codec !== undefined) &&
+    functions.every((member) => typeof member === "function");
+  // A member can be present and still behave differently, which is likely in another major version.
+  if (hasMembers && module.clientSoftwareVersion?.startsWith(`${TESTED_MAJOR}.`)) return module;
   throw new ConnectionError(
     "Cannot use this version of @platformatic/kafka: its internals differ from the supported " +
       `version, ${TESTED_MINOR}`,

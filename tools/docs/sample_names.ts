@@ -38,6 +38,7 @@ export declare const DEFAULT_RETRY_TIERS_MS: typeof kafkaPackage.DEFAULT_RETRY_T
 
 // Values and functions that the reader's own program would define.
 export declare const bq: core.BabelQueue;
+export declare const ORDER: core.MessageDefinition<{ order_id: number }>;
 export declare const ctx: JobContext;
 export declare const transport: Transport;
 export declare const outbox: Outbox;

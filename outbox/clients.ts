@@ -112,12 +112,18 @@ export function toTransactionRunner(dialect: SqlDialect, transaction: unknown): 
 /** Names a value that spreads its statements over several connections. Undefined for any other. */
 function describePool(shape: DriverShape): string | undefined {
   if (typeof shape.dialect !== "string") return isPool(shape) ? "a pool" : undefined;
-  // An executor's transaction has a `client`, and a custom one may also offer nested transactions.
-  if (isFunction(shape.transaction) && !("client" in shape)) return "an executor";
+  if (isExecutor(shape)) return "an executor";
   const client = toDriverShape(clientOfRunner(shape));
   // Kysely hides its pool, but says whether it is a transaction.
   if (client.isTransaction === false) return "a Kysely instance that is no transaction";
   return isPool(client) ? "a runner on a pool" : undefined;
+}
+
+function isExecutor(shape: DriverShape): boolean {
+  // An executor's transaction has a `client`, and a custom one may also offer nested transactions.
+  if (!isFunction(shape.transaction) || "client" in shape) return false;
+  // A custom runner's field may hold a transaction of Knex or `postgres`, which is a function too.
+  return !isFunction(toDriverShape(shape.transaction).savepoint);
 }
 
 /**

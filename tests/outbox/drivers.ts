@@ -21,6 +21,7 @@ import {
   pgExecutor,
   postgresExecutor,
 } from "@bq/core/sql";
+import { numberPlaceholders } from "../../internal/sql/placeholders.ts";
 import { IS_BUN } from "../fixtures/bun_clients.ts";
 
 type Work = (tx: unknown) => Promise<void>;
@@ -49,6 +50,18 @@ export function withBareBegin(
   };
 }
 
+/** A user's own runner. Its field `transaction` is a function, like an executor's method. */
+function runnerHolding(transaction: postgres.TransactionSql): unknown {
+  const run = (text: string, values: never[]) =>
+    transaction.unsafe(numberPlaceholders(text), values);
+  return {
+    dialect: "postgres",
+    transaction,
+    query: run,
+    execute: async (text: string, values: never[]) => (await run(text, values)).count,
+  };
+}
+
 /** Opens a driver with the interface of the `postgres` package. */
 async function openTagged(open: (max: number) => postgres.Sql): Promise<Driver> {
   const [pool, poolOfOne] = [open(3), open(1)];
@@ -62,6 +75,8 @@ async function openTagged(open: (max: number) => postgres.Sql): Promise<Driver> 
       "savepoint": (work) => pool.begin((tx) => tx.savepoint(work)),
       "executor's transaction": (work) => executor.transaction(work),
       "client of that transaction": (work) => executor.transaction((tx) => work(tx.client)),
+      "runner with a field named transaction": (work) =>
+        pool.begin((tx) => work(runnerHolding(tx))),
       "reserved connection": withBareBegin(reserved, (text) => reserved.unsafe(text)),
       "pool of one": withBareBegin(poolOfOne, (text) => poolOfOne.unsafe(text)),
     },

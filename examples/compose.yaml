@@ -2,7 +2,7 @@
 # `docker compose -f examples/compose.yaml up redis`, or any other of them.
 services:
   redis:
-    image: redis:7
+    image: redis:8
     ports: ["127.0.0.1:6379:6379"]
     command: ["redis-server", "--appendonly", "yes"]
 

@@ -123,6 +123,7 @@ export async function runWithClaim(
   }
   if (claimResult.kind === "done") {
     assertSameConsumer(ctx, identity, claimResult.consumer);
+    if (isWorkerContext(ctx)) ctx["~run"].wasSkippedByMark = true;
     orUndefined(() => catchRejection("onDuplicate", onDuplicate(ctx)));
     return;
   }

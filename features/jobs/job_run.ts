@@ -124,8 +124,7 @@ export class JobRun implements MessageOfJob {
   /** The change that ends the job after a successful run. Only a parent needs to know of a skip. */
   get completion(): RunChange {
     const { wasSkippedByMark } = this.#ctx["~run"];
-    const wasSkipped = this.storedJob.record?.parentId !== undefined &&
-      (this.handlerOutput === undefined || wasSkippedByMark);
+    const wasSkipped = this.storedJob.record?.parentId !== undefined && wasSkippedByMark;
     return { ...this.handlerOutput, state: "done", wasSkipped: wasSkipped || undefined };
   }
 

@@ -53,7 +53,7 @@ function errorOfMissingResult(
   if (!record.wasSkipped) return undefined;
   return () =>
     new NonRetriableError(
-      `${prefix}: its handler was skipped, normally as a duplicate. Let the idempotency 'key' ` +
+      `${prefix}: its handler was skipped as a duplicate. Let the idempotency 'key' ` +
         "return ctx.messageId for parts, and publish the job again",
     );
 }

@@ -82,7 +82,7 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly urn?: string | undefined;
   /** Why the handler's result was not stored. The status shows it as the `error` of a done job. */
   readonly resultError?: string | undefined;
-  /** For a done part: true if a plugin or `withTransaction` skipped its handler. */
+  /** For a done part: true if `idempotent` or `withTransaction` skipped its handler. */
   readonly wasSkipped?: true | undefined;
   /** For a failed job: from this time on, its id counts as unused. See `holdsId`. */
   readonly freesIdAtMs?: number | undefined;

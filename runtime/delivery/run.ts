@@ -63,7 +63,7 @@ export class Run {
   saveProgress: SaveProgress | undefined;
   /** True once the handler's transaction has marked the message as processed (idempotency). */
   hasMark = false;
-  /** True if `withTransaction` has found the message's mark, and so has not called its handler. */
+  /** True if `idempotent` or `withTransaction` has found the message's mark, and skipped its work. */
   wasSkippedByMark = false;
   /** True while a job's `after` runs. The message must not be marked before its handler has run. */
   isListingParts = false;

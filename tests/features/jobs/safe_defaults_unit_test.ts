@@ -228,6 +228,20 @@ test("a parent reads undefined for a part that ran and returned nothing", () =>
     assert.equal(await jobs.result(id), true);
   }));
 
+test("a parent reads undefined for a part that a middleware has filtered out", () =>
+  withJobs({}, async ({ bq, jobs, run }) => {
+    bq.use(idempotent(new InMemoryStore()));
+    bq.use(async (ctx, next) => {
+      if (ctx.headers["x-app"] !== "load-test") await next();
+    });
+    jobs.handle(PAGE, () => "read").handle(DOCUMENT, resultsOfParts);
+    const page = { message: PAGE, data: {} };
+    const after = [page, { ...page, headers: { "x-app": "load-test" } }];
+    const id = await jobs.publish(DOCUMENT, {}, { after });
+    await run(5_000);
+    assert.deepEqual(await jobs.result(id), ["read", null]);
+  }));
+
 test("a message that is published after its id was cancelled is dead-lettered, and can be redriven", () =>
   withJobs({}, async (fixture) => {
     const { bq, jobs, clock } = fixture;

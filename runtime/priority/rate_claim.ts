@@ -2,8 +2,9 @@
  * Keeps a part of the group's rate limit for a queue in `priority`.
  *
  * A queue whose messages wait for their key has none ready at the moment when the limit admits
- * starts again, so a lower queue would take them all. The queue therefore _keeps_ as many starts as
- * its handlers can use in one period, minus those that it has had in the last one.
+ * starts again, so a lower queue would take them all. After a refusal, the queue therefore _keeps_ as
+ * many starts as its handlers can use in one period, minus those that it has had in the last one.
+ * Before that it keeps none, or a few messages would reserve a day's quota that nobody exhausts.
  *
  * One worker may hold all messages of the higher queue. So under a shared limit, the queue also
  * pauses its _yield limit_, which the lower queues of all workers ask before each start.
@@ -35,6 +36,7 @@ export class RateClaim {
   /** The most messages that have run together in the current period, and in the one before. */
   #peaks = { period: -Infinity, current: 0, previous: 0 };
   #lastStartAtMs = -Infinity;
+  #keepsUntilMs = -Infinity;
   /** The end of the last pause that this queue has stored. */
   #pausedUntilMs = -Infinity;
 
@@ -55,6 +57,19 @@ export class RateClaim {
   }
 
   /**
+   * A refusal makes the queue keep starts for one period. The kept starts prevent further refusals,
+   * so that period is renewed for as long as half of the limit is in use.
+   *
+   * @param unused What the limit has left, in its own units.
+   */
+  observe(isRefused: boolean, unused: number): void {
+    const { max, perMs } = this.limit!;
+    const nowMs = this.#env.clock.elapsed();
+    const isStillScarce = nowMs <= this.#keepsUntilMs && unused <= max / 2;
+    if (isRefused || isStillScarce) this.#keepsUntilMs = nowMs + perMs;
+  }
+
+  /**
    * Returns the number of messages for which the queue keeps room in the limit.
    *
    * @param meanRunMs How long the queue's handlers usually take, if any has ended.
@@ -62,6 +77,7 @@ export class RateClaim {
    */
   keptStarts(meanRunMs: number | undefined, busySlots: number, meanCost: number): number {
     if (this.limit === undefined || meanRunMs === undefined) return 0;
+    if (this.#env.clock.elapsed() > this.#keepsUntilMs) return 0;
     const { max, perMs } = this.limit;
     const { current, previous } = this.#currentPeaks();
     // The mean knows only the runs that have ended, so it is lowest while long ones fill the slots.

@@ -152,12 +152,15 @@ export class Seat {
     // A key's own rate limit may hold the queue far below what its handlers could do.
     const isThrottled = this.#keyedLimitWaits > 0 && owner.busySlots() === 0;
     if (isThrottled || !(this.#mayHaveBacklog || this.#holdsMessages)) return 0;
-    // A refused message makes way for its key's next, so their number overstates what can start.
-    const isRefused = owner.backlog().limitWaits.size > this.#keyedLimitWaits;
     const meanCost = owner.gate.limits?.meanCostOf(this.#rateClaim.limit) ?? 1;
     const { meanRunMs } = owner.prefetch();
     const keptStarts = this.#rateClaim.keptStarts(meanRunMs, owner.busySlots(), meanCost);
-    return Math.max(Number(isRefused), keptStarts);
+    // A refused message makes way for its key's next, so their number overstates what can start.
+    return Math.max(Number(this.#hasRefusedMessages), keptStarts);
+  }
+
+  get #hasRefusedMessages(): boolean {
+    return this.#owner.backlog().limitWaits.size > this.#keyedLimitWaits;
   }
 
   get #holdsMessages(): boolean {
@@ -334,13 +337,16 @@ export class Seat {
     const { limit } = this.#rateClaim;
     if (limits === undefined || limit === undefined) return;
     const { left, waitMs } = limits.allowance();
+    // An unknown wait, as for a store's first answer, is no refusal.
+    if (waitMs === Infinity) return;
+    const isRefused = this.#hasRefusedMessages || (left === 0 && this.#claim > 0);
+    this.#rateClaim.observe(isRefused, left * limits.meanCostOf(limit));
     const lookMs = Math.max(MIN_LOOK_INTERVAL_MS, limit.perMs / LOOKS_PER_PERIOD);
     if (left > 0 && left <= this.#startsAhead && this.#wantsRoom) this.#lookAgainSoon(lookMs);
     // A pause cannot be taken back, so a mere guess of a backlog is not enough for one.
     const hasWork = this.#holdsMessages || this.#owner.ownSlots() <= 0;
     const lackingCount = hasWork ? this.#keptStarts - left : 0;
-    // An unknown wait, as for a store's first answer, is no refusal.
-    if (lackingCount <= 0 || waitMs === Infinity) return;
+    if (lackingCount <= 0) return;
     // An old answer misses the starts that the limit has regained, so get a new one first.
     if (left > 0 && limits.refresh(lookMs)) return;
     this.#rateClaim.pauseOtherWorkers(lackingCount * limits.meanCostOf(limit), waitMs);

@@ -84,6 +84,20 @@ for (const [order, priority] of Object.entries(ORDERS)) {
     }));
 }
 
+for (const shared of [false, true]) {
+  const limit = shared ? "shared" : "local";
+  test(`a few paid messages do not reserve a ${limit} daily quota that is far from used up`, () =>
+    withFleet(async (fleet) => {
+      await fleet.publish(10, () => ({ key: "paying", ms: 1_000 }), "paid");
+      const rateLimit = { max: 1_000, perMs: 86_400_000, shared };
+      start(fleet, { priority: STRICT, concurrency: { max: 6, perKey: 1, key }, rateLimit });
+      await fleet.clock.advance(1_500);
+      await fleet.publish(20, (n) => ({ key: `free-${n}`, ms: 100 }), "free");
+      await fleet.clock.advance(2_000);
+      assert.equal(startsOf(fleet, "free", 0), 20);
+    }));
+}
+
 test("a key's paid messages pass its free backlog, and keep the key until they are done", () =>
   withFleet(async (fleet) => {
     await fleet.publish(20, () => ({ key: "one", ms: 100 }), "free");

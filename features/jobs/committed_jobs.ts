@@ -69,19 +69,23 @@ export class CommittedJobs {
         clock.elapsed() - lastLookup.atMs < LOOKUP_INTERVAL_MS;
       if (!isLookupFresh) {
         const lookup = this.#lookUp(id);
-        const rows = await (lastLookup ? lookup.catch(() => undefined) : lookup);
-        job = rows && await tryRead();
+        const isFirstLookup = lastLookup === undefined;
+        const rows = await (isFirstLookup ? lookup : lookup.catch(() => undefined));
+        if (rows === undefined) return undefined;
+        // Read the record again, because a relay may have started the job and deleted its row.
+        job = await tryRead();
         if (job === undefined) return undefined;
         hasSeenRun = isUnfinished(job);
-        lastLookup = { rows: rows!, version: job.version, atMs: clock.elapsed() };
+        lastLookup = { rows, version: job.version, atMs: clock.elapsed() };
       }
       return this.#toView(lastLookup!.rows, job);
     };
   }
 
   /**
-   * Spends one or more rows, so that none of them starts a job. If one would have, its job becomes cancelled,
-   * and this returns true. The caller must still cancel a job that a relay has started meanwhile.
+   * Spends one or more rows, so that none of them starts a job. If one would have, its job becomes
+   * cancelled, and this returns true. The caller must still cancel a job that a relay has started
+   * meanwhile.
    */
   async spend(id: string, rows: readonly JobRow[]): Promise<boolean> {
     const records = this.#records;
@@ -92,12 +96,13 @@ export class CommittedJobs {
       cancelledRow = rows.findLast((row) => wouldStart(row, { record }, nowMs));
       const oldTokens = record?.spentRows ?? [];
       const spentRows = [...new Set([...oldTokens, ...rows.map(({ token }) => token)])];
-      replaced = cancelledRow && record?.state !== "cancelled" ? record : undefined;
-      if (record !== undefined && replaced === undefined) {
-        return spentRows.length > oldTokens.length
-          ? { record: { ...record, spentRows } }
-          : undefined;
+      const needsCancelledRecord = cancelledRow !== undefined && record?.state !== "cancelled";
+      replaced = needsCancelledRecord ? record : undefined;
+      if (record !== undefined && !needsCancelledRecord) {
+        const hasNewTokens = spentRows.length > oldTokens.length;
+        return hasNewTokens ? { record: { ...record, spentRows } } : undefined;
       }
+      // Without a record, every row would start a job, so `cancelledRow` is set in that case too.
       return { record: { ...cancelledRecordOf(cancelledRow!, nowMs), spentRows } };
     };
     await records.change(id, edit);

@@ -6,6 +6,9 @@
  * `ctx["~run"]` is the worker's own state for an attempt. An error that is stored as its `rerun`
  * ends the attempt, even if a middleware catches it.
  *
+ * A _mark_ is the idempotency entry which says that a message has been processed. Later attempts
+ * skip the handler of a message that has one.
+ *
  * @module
  */
 
@@ -69,9 +72,11 @@ export class HandlerCalls {
   ): Promise<void> {
     // A middleware may have caught the end of this run, and called `next` again.
     ctx["~run"].throwIfRerunRequested();
-    // This is inside the plugins, or a message that `idempotent` skips would wipe the old result.
-    if (run && startsOver(run, run.storedJob.record, after !== undefined)) {
-      await awaitStore(ctx, this.#restart(ctx, run, after !== undefined));
+    const createsParts = after !== undefined;
+    // The restart happens here, inside the plugins. Any earlier, a message that `idempotent` skips
+    // would wipe the old result.
+    if (run && startsOver(run, run.storedJob.record, createsParts)) {
+      await awaitStore(ctx, this.#restart(ctx, run, createsParts));
       assertMayContinue(ctx, run);
     }
     let checkedParts: readonly Part[] | undefined;
@@ -168,6 +173,7 @@ export class HandlerCalls {
     const openedValues: unknown[] = [];
     return new Opener(this.#client, (encryption, value) => {
       openedValues.push(value);
+      // The redactor below sees the list grow, so only the first value has to set it up.
       if (openedValues.length > 1) return;
       this.#startSealing(ctx, run, encryption);
       const redact = (error: unknown): unknown => encryption.redactOutputs(error, openedValues);
@@ -244,14 +250,20 @@ export function idInUseError({ messageId }: MessageContext): DeferError {
 function assertMayContinue(ctx: MessageContext, run: JobRun): void {
   const workerRun = ctx["~run"];
   if (run.role === "duplicate") {
-    throw workerRun.rerun = new DeferError(0, `job '${ctx.messageId}' is waiting for its parts`);
+    requestRerun(ctx, new DeferError(0, `job '${ctx.messageId}' is waiting for its parts`));
   }
   if (workerRun.reason) throw workerRun.reason;
   if (run.isSuperseded) {
     // The next delivery drops the message.
-    throw workerRun.rerun = new DeferError(0, `job '${ctx.messageId}' was cancelled`);
+    requestRerun(ctx, new DeferError(0, `job '${ctx.messageId}' was cancelled`));
   }
-  if (run.role === "successor") throw workerRun.rerun = idInUseError(ctx);
+  if (run.role === "successor") requestRerun(ctx, idInUseError(ctx));
+}
+
+/** Throws `error`, and stores it so that it ends the attempt even if a middleware catches it. */
+function requestRerun(ctx: MessageContext, error: DeferError): never {
+  ctx["~run"].rerun = error;
+  throw error;
 }
 
 /**

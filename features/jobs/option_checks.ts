@@ -22,7 +22,9 @@ const MAX_PARTS = 20_000;
 
 /** Returns a check that refuses any value but `false`. `requirement` goes into the error. */
 function forbiddenOption(requirement: string): OptionCheck {
-  return (name, value) => void (value === false || refuseOption(name, value, requirement));
+  return (name, value) => {
+    if (value !== false) refuseOption(name, value, requirement);
+  };
 }
 
 function checkRestart(name: string, value: unknown): void {

@@ -93,6 +93,7 @@ function encodeRow(
 
 /** Returns undefined for a row that is not a job's, such as one that is only reserved. */
 export function jobRowIn(headers: OutboxDetails["headers"]): JobRow | undefined {
+  // A missing or invalid header gives undefined, which `Object` turns into an empty object.
   const row: Partial<JobRow> = Object(orUndefined(() => JSON.parse(headers![ROW_HEADER]!)));
   const hasNames = [row.token, row.id, row.queue, row.urn].every((name) =>
     typeof name === "string"
@@ -137,6 +138,7 @@ export function wouldStart(row: JobRow, job: VersionedRecord, nowMs: number): bo
   try {
     return !isSpent(row, job) && shouldStart(row, job.record, nowMs, row.restart);
   } catch (error) {
+    // `shouldStart` throws this code if the row only has to wait. Any other error is final.
     return codeOf(error) === "job_cancelled";
   }
 }

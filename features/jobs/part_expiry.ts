@@ -70,12 +70,19 @@ export class PartExpiry {
     { parentId, updatedAtMs }: JobRecord,
     parent: JobRecord | undefined,
   ): Promise<number | undefined> {
-    while (listsPart(parent, id)) {
-      const { state, outlivesParent, expiresAtMs } = parent;
-      if (parent.parentId === undefined) return state === "done" ? expiresAtMs : undefined;
-      if (!isFinal(state) || (state === "failed" && outlivesParent)) return undefined;
-      [id, parentId] = [parentId!, parent.parentId];
-      parent = (await this.#records.read(parentId)).record;
+    // Walk up to the top, for as long as each ancestor still lists the job below it.
+    let childId = id;
+    let ancestorId = parentId;
+    let ancestor = parent;
+    while (listsPart(ancestor, childId)) {
+      const { state, outlivesParent, expiresAtMs, parentId: nextId } = ancestor;
+      const isTop = nextId === undefined;
+      if (isTop) return state === "done" ? expiresAtMs : undefined;
+      const mayBeRetried = state === "failed" && outlivesParent;
+      if (!isFinal(state) || mayBeRetried) return undefined;
+      childId = ancestorId!;
+      ancestorId = nextId;
+      ancestor = (await this.#records.read(ancestorId)).record;
     }
     // The top has expired or was restarted, so the part is kept like a job of its own.
     return updatedAtMs + Math.ceil(this.#retention.keepMs ?? DEFAULT_KEEP_MS);
@@ -90,17 +97,17 @@ export class PartExpiry {
     const batchKey = {};
     while (ids.length > 0) {
       const expiringParts: Part[] = [];
-      const keptParts: Promise<unknown>[] = [];
+      const keepingWrites: Promise<unknown>[] = [];
       for (const part of await this.#groups.readRecords(ids)) {
         const { id, record } = part;
         if (record === undefined || !isFinal(record.state)) continue;
         const keptUntilMs = record.updatedAtMs + keepFailedMs;
         if (record.state === "failed" && keptUntilMs > expiresAtMs) {
           const kept = { ...record, outlivesParent: true, expiresAtMs: keptUntilMs } as const;
-          keptParts.push(this.#records.replace(id, part, { record: kept }, batchKey, true));
+          keepingWrites.push(this.#records.replace(id, part, { record: kept }, batchKey, true));
         } else expiringParts.push(part);
       }
-      await Promise.all(keptParts);
+      await Promise.all(keepingWrites);
       await this.#expire(expiringParts, expiresAtMs);
       ids = expiringParts.flatMap(({ record }) => partIdsIn(record));
     }
@@ -114,7 +121,8 @@ export class PartExpiry {
       record && record.expiresAtMs < expiresAtMs
         ? { record: { ...record, expiresAtMs } }
         : undefined;
-    // Until it is joined, an encrypted part is stored in a form that would stop an older sweep.
+    // A part is _joined_ once no parent needs it. Until then, a part with an encrypted result has
+    // an expiry that older releases cannot read (see `sealed.ts`), which would stop their sweeps.
     const markJoined: Edit = (record) =>
       record?.state === "done" ? { record: { ...record, isJoined: true, expiresAtMs } } : undefined;
     const rewrites: Promise<unknown>[] = [];

@@ -68,7 +68,8 @@ export class PlainHandlerCheck {
     const records = await this.#loadRecords().catch(() => undefined);
     if (records === undefined || !isUsableId(messageId)) return false;
     const reading = records.read(messageId).then(({ record }) => record, () => undefined);
-    const record = await sleep(records.clock, READ_WAIT_MS, reading) ? await reading : undefined;
+    const wasReadInTime = await sleep(records.clock, READ_WAIT_MS, reading);
+    const record = wasReadInTime ? await reading : undefined;
     return holdsId(record, records.now()) && record.state !== "done" && record.urn === urn &&
       record.queue === queue;
   }

@@ -49,7 +49,7 @@ import { isSpent, type JobRow, withSpentRow } from "./outbox_rows.ts";
 import { PendingSend } from "./pending_send.ts";
 import { holdsId, type JobRecord } from "./record_format.ts";
 import type { Records, VersionedRecord, Write } from "./record_store.ts";
-import { REFUSED, type RepeatResult, sendOrRepeat } from "./sending_writes.ts";
+import { type RepeatResult, sendOrRepeat } from "./sending_writes.ts";
 import type { JobPublishOptions } from "./types.ts";
 
 /** The time between the timeout of a send and the due time of its fallback. */
@@ -176,7 +176,9 @@ export class JobPublisher {
       if (route === "withRecord") {
         const result = await this.#storeAndSend(prepared, existingJob, start);
         // Only an earlier try of this write can have taken a generated id.
-        if (result === "sent" || (result !== REFUSED && !start.hasGivenId)) return { route };
+        const wasSentByEarlierTry = !start.hasGivenId &&
+          (result === "conflict" || result === "unsure");
+        if (result === "sent" || wasSentByEarlierTry) return { route };
         mayHaveStarted = result === "unsure";
       } else {
         const stored = await this.#storeUnsent(prepared, existingJob, route, start);

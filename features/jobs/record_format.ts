@@ -185,8 +185,9 @@ export function expiryOf(
   { state, group, parentId, updatedAtMs, expiresAtMs = 0 }: ChangedRecord,
   retention: Retention = {},
 ): number {
-  const { keepMs = DEFAULT_KEEP_MS, keepFailedMs = retention.keepMs ?? DEFAULT_KEEP_FAILED_MS } =
-    retention;
+  const { keepMs = DEFAULT_KEEP_MS } = retention;
+  // A `keepMs` that the user has set applies to failed jobs too, unless `keepFailedMs` is set.
+  const { keepFailedMs = retention.keepMs ?? DEFAULT_KEEP_FAILED_MS } = retention;
   // The options do not apply to a part, which must outlive its parent's run, or to a failed parent,
   // which needs its parts if it is redriven.
   const usesKeepOptions = parentId === undefined &&

@@ -44,8 +44,11 @@ import { REFUSED, SendingWrites, type SendResult } from "./sending_writes.ts";
 /** The interval at which running jobs store progress, and at which records are polled. */
 const POLL_INTERVAL_MS = 250;
 
-/** A split with more entries than this shares no call. */
+/** In `replaceAlone`, a write with more timers than this always has a call of its own. */
 const MAX_SHARED_ENTRIES = 100;
+
+/** The factor by which one read can raise `Records.roundTripMs`. */
+const MAX_ROUND_TRIP_GROWTH = 1.01;
 
 /** The minimum time between two sweeps for expired records. */
 const SWEEP_INTERVAL_MS = 60_000;
@@ -166,7 +169,8 @@ export class Records {
       (store, signal) => store.find(timerIds, signal, maxBytes),
     );
     const tookMs = this.clock.elapsed() - startedAtMs;
-    this.roundTripMs = Math.min(tookMs, 1.01 * this.roundTripMs || tookMs);
+    const ceilingMs = this.roundTripMs ? MAX_ROUND_TRIP_GROWTH * this.roundTripMs : Infinity;
+    this.roundTripMs = Math.min(tookMs, ceilingMs);
     return entries;
   }
 
@@ -234,7 +238,9 @@ export class Records {
     const sendingSwap = this.sending?.withDueMessages(swap, this.now());
     const wasSent = sendingSwap ? await this.sending!.write(sendingSwap, ticket) : REFUSED;
     if (wasSent !== REFUSED) return wasSent ? this.#announce(sendingSwap!, write) : undefined;
-    return await this.#swapBatcher.submit(swap, ticket) ? this.#announce(swap, write) : undefined;
+    // There is nothing to send, or the server has refused it, so the messages are stored as timers.
+    const isSwapped = await this.#swapBatcher.submit(swap, ticket);
+    return isSwapped ? this.#announce(swap, write) : undefined;
   }
 
   /**
@@ -389,7 +395,8 @@ export class Records {
         "remove jobs",
         (store, signal) => store.claim(claim, signal),
       );
-      this.#sweepSize = timers.length > 0 && nextDueAtMs <= nowMs
+      const hasHitLimit = timers.length > 0 && nextDueAtMs <= nowMs;
+      this.#sweepSize = hasHitLimit
         ? Math.min(2 * timers.length, MAX_SWEEP_RECORDS)
         : MAX_SWEEP_RECORDS;
       if (timers.length === 0) return;

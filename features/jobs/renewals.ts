@@ -69,8 +69,9 @@ export class Renewals {
     const atMs = nowMs + Math.ceil(Math.min(delayMs, MAX_DELAY_MS));
     // A time in the future comes from a long delay, whose renewal may not have reached the top.
     const { renewedAtMs } = record;
-    const trustedMs = (renewedAtMs ?? Infinity) <= nowMs ? renewedAtMs : run.createdAtMs;
-    if (!isStale(trustedMs, atMs)) return renewedAtMs ?? trustedMs;
+    const wasRenewedInPast = (renewedAtMs ?? Infinity) <= nowMs;
+    const lastSureRenewalMs = wasRenewedInPast ? renewedAtMs : run.createdAtMs;
+    if (!isStale(lastSureRenewalMs, atMs)) return renewedAtMs ?? lastSureRenewalMs;
     return await this.#renewIfStale({ id, atMs, batchKey: {} });
   }
 
@@ -118,6 +119,7 @@ export class Renewals {
   async #renewTree(top: Part, activity: Activity): Promise<void> {
     const activeParts = await this.#renewParts(partIdsIn(top.record), activity);
     const { record } = await this.#renewRecord(top, activity, true);
+    // `#renewParts` has extended the active job's record, but its `renewedAtMs` is set last.
     for (const part of activeParts) await this.#renewRecord(part, activity, true);
     // If the top was done meanwhile, these writes may have undone the expiry of its parts.
     if (record?.state !== "done") return;
@@ -154,24 +156,29 @@ export class Renewals {
   ): Promise<VersionedRecord> {
     const deadlineAtMs = atMs + DEFAULT_DEADLINE_MS;
     const edit: Edit = async (record) => {
-      if (record === undefined || (record.renewedAtMs ?? 0) >= atMs - SAME_RENEWAL_MS) return;
+      if (record === undefined) return;
+      const isAlreadyRenewed = (record.renewedAtMs ?? 0) >= atMs - SAME_RENEWAL_MS;
+      if (isAlreadyRenewed) return;
       const { state, group, parentId } = record;
       const hasSameParts = group?.seed === seen.record?.group?.seed;
+      // Once a job without a parent has ended or restarted, this tree no longer decides its expiry.
       if (parentId === undefined && (isFinal(state) || !hasSameParts)) return;
       const nowMs = this.#records.now();
       // Parts that were created meanwhile have not been renewed, and neither has their deadline.
       const timers = hasSameParts ? await this.#buildLaterTimer(record, deadlineAtMs) : [];
+      // Older releases stored the default in `deadlineMs` too. A moved timer shows that case.
       const hasDefaultDeadline = group?.deadlineMs === undefined || timers.length > 0;
       // A chosen deadline is derived from the record's expiry, so that stays until it has passed.
       const neededAtMs = hasDefaultDeadline ? deadlineAtMs : nowMs;
       const awaitedUntilMs = group?.deadlineAtMs ?? 0;
-      const movesWait = hasDefaultDeadline && awaitedUntilMs > nowMs &&
+      // A parent whose message has already arrived waits until this time, instead of in a timer.
+      const extendsWait = hasDefaultDeadline && awaitedUntilMs > nowMs &&
         awaitedUntilMs < deadlineAtMs;
       return {
         record: {
           ...record,
           ...(setsTime && hasSameParts && { renewedAtMs: atMs }),
-          ...(movesWait && { group: { ...group!, deadlineAtMs } }),
+          ...(extendsWait && { group: { ...group!, deadlineAtMs } }),
           expiresAtMs: Math.max(record.expiresAtMs, neededAtMs + UNFINISHED_RETENTION_MS),
         },
         timers,

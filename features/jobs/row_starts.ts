@@ -24,7 +24,7 @@ const CANCELLED_RETRY_MS = 2_000;
 export class RowStarts {
   readonly #records: Records;
   readonly #publisher: JobPublisher;
-  /** Set while such a read is in flight. It resolves with the read, or after `PROBE_WAIT_MS`. */
+  /** Set while the read of `#probe` is in flight. It resolves with it, or after `PROBE_WAIT_MS`. */
   #probeWait: Promise<unknown> | undefined;
 
   constructor(records: Records, publisher: JobPublisher) {
@@ -49,7 +49,10 @@ export class RowStarts {
     );
   }
 
-  /** Nothing else in the relay's process may use the companion, and notice that it is back. */
+  /**
+   * Reads an arbitrary id to find out whether the companion is back. The relay may be the only user
+   * of the companion in its process, and then no other call would notice that.
+   */
   #probe(): Promise<unknown> {
     const records = this.#records;
     const reading = records.read("probe").finally(() => this.#probeWait = undefined);

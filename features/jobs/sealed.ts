@@ -1,6 +1,6 @@
 /**
- * Defines how a job's record holds an encrypted result or progress. `sealing.ts` creates and opens
- * such values.
+ * Defines how a job's record holds an encrypted result or progress. `sealing.ts` creates such
+ * values, and `opening.ts` decrypts them.
  *
  * In a decoded record, a ciphertext is a `Sealed` in `result`, `progress` or `lastProgress`. In the
  * stored JSON it moves to the member `sealed`, so that no reader can take it for the handler's own
@@ -66,6 +66,7 @@ export function fromStoredForm<T extends SealableRecord>(stored: T & StoredValue
   return {
     ...restoreCiphertexts(stored),
     ...(hasSealedResult ? { resultError: undefined } : { result: stored.result }),
+    // The stored time is a number, or the object from `toUnreadableTime`.
     expiresAtMs: Object(expiresAtMs).ms ?? expiresAtMs,
     previous: previous && {
       ...restoreCiphertexts(previous),

@@ -98,6 +98,8 @@ export class Sealer {
     // A wrapper that chooses among several `gdpr` plugins has the role of only one of them.
     const plugin = plugins.find((plugin) => encryptionOf(plugin) === encryption) ??
       plugins.find(encryptionOf);
+    // Nothing is published. A `gdpr` hook that finds `~tool` in its context calls that function, so
+    // the encryption runs inside any wrapper, with the key that the wrapper has selected.
     let ciphertext: string | undefined;
     const tool: ToolContext<undefined> = {
       async "~tool"(chosen): Promise<undefined> {

@@ -32,6 +32,7 @@ const QUICK_FAILURE_MS = 1_000;
 /** The server has refused a queue's key. Nothing was written, and this client sends no more. */
 export const REFUSED = "refused";
 
+/** True if the write is stored and its messages are sent, and false after a conflict. */
 export type SendResult = boolean | typeof REFUSED;
 
 export class SendingWrites {
@@ -55,6 +56,7 @@ export class SendingWrites {
 
   /** Returns the swap with its due timers as messages, or undefined if it has none to send. */
   withDueMessages({ expected, timers }: TimerSwap, nowMs: number): SendingSwap | undefined {
+    // The first entry is the record itself.
     if (timers.length === 1) return undefined;
     const stored: StoredTimer[] = [];
     const messages: SentMessage[] = [];
@@ -127,7 +129,9 @@ export async function sendOrRepeat(
     const result = await send();
     if (result === REFUSED) return REFUSED;
     if (result) return "sent";
-    return sender!.countInterruptions() === interruptionsBefore ? "conflict" : "unsure";
+    // After a disconnect, the user's client may have resent the write, which conflicts with itself.
+    const wasInterrupted = sender!.countInterruptions() !== interruptionsBefore;
+    return wasInterrupted ? "unsure" : "conflict";
   } catch (error) {
     const wasQuick = clock.elapsed() - startedAtMs < QUICK_FAILURE_MS;
     if (!isUncertain(asError(error)) || !wasQuick || signal?.aborted) throw error;

@@ -57,14 +57,15 @@ export async function* watchJob(
       const readResult = await firstOf(read(), signal, toUndefined);
       // An old failure is not the outcome of the job that this watcher is waiting for.
       const isAwaitingRecord = ifUnknown === "wait" && lastStatusJson === undefined;
-      const isOldFailure = isAwaitingRecord && !holdsId(readResult?.record, records.now());
-      const record = isOldFailure ? undefined : readResult?.record;
+      const isIdStillUnused = isAwaitingRecord && !holdsId(readResult?.record, records.now());
+      const record = isIdStillUnused ? undefined : readResult?.record;
       const status = record ? watchedStatusOf(id, record, lastRecord) : readResult?.committed;
       // `ifUnknown: "wait"` waits for a record to appear, but not for one that has disappeared.
       if (readResult && !status && !isAwaitingRecord) throw unknownJobError(id);
       if (status !== undefined) {
         // A running job renews `updatedAtMs` periodically, which alone is not worth reporting.
         const statusJson = stringifyStored({ ...status, updatedAtMs: 0 });
+        // `opened` is undefined if nothing has changed, or if a later poll must decrypt it again.
         const opened = statusJson === lastStatusJson
           ? undefined
           : await firstOf(open(status).catch(toUndefined), signal, toUndefined);

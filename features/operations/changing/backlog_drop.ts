@@ -41,6 +41,7 @@ export function dropFromFairBacklog(
 ): Write {
   return async function* (source, rate, stop) {
     const { queue, clock } = source;
+    // The cursor of the last entry that was examined. The next batch is read from there.
     let after: string | undefined;
 
     /** Reads afresh for each batch, because workers send entries while the rate holds the drop up. */
@@ -53,6 +54,7 @@ export function dropFromFairBacklog(
           if (!isLeaving && takeIfPlanned(examined)) batch.push({ examined, record });
           if (batch.length === size) break;
         }
+        // A batch comes from one page, so it may be smaller than `size`.
         if (batch.length > 0) break;
       }
       return batch;

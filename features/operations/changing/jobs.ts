@@ -100,8 +100,9 @@ const OPTION_CHECKS = { queues: queueList, signal: abortSignal };
 /** Maximum number of records that the second scan of `scanActiveJobs` checks for stuck jobs. */
 const MAX_OLDER_RECORDS = 2_000;
 const MAX_LISTED_PARTS = 50;
-/** With `skipLargeParts`, records above the first size may add up to the second. */
+/** A record above this size counts as large. */
 const LARGE_RECORD_BYTES = 4_096;
+/** With `skipLargeParts`, reading stops once the large records add up to more than this. */
 const MAX_BYTES_OF_LARGE_PARTS = 2 * 1_048_576;
 
 /**
@@ -219,15 +220,9 @@ export async function findJob(
   const unreadPartCount = await readWhileSmall(records, optional, addPart, signal);
   const parentFate = parentId && !isFinal(state) &&
     await readParentFate(records, id, parentId, signal);
-  let failedAncestorId: string | undefined;
-  const seenIds = new Set<string>();
-  for (let nextId = parentId; state === "failed" && nextId && !seenIds.has(nextId);) {
-    seenIds.add(nextId);
-    const ancestor = await readVisible(nextId);
-    if (ancestor?.error?.message === DROPPED_ERROR) break;
-    if (ancestor?.state === "failed") failedAncestorId = nextId;
-    nextId = ancestor?.parentId;
-  }
+  const failedAncestorId = state === "failed"
+    ? await findFailedAncestor(parentId, readVisible)
+    : undefined;
   const [job] = await describeJobs(records, [[id, record]], runs, signal);
   return {
     ...job!,
@@ -271,6 +266,25 @@ export async function findJobs(
 function describeRow({ id, queue, urn, createdAtMs, lastError }: WaitingRow): JobDetails {
   const times = { updatedAtMs: createdAtMs, sinceMs: createdAtMs };
   return { id, state: "waiting", attempt: 0, queue, urn, ...times, outboxRow: { lastError } };
+}
+
+/** Returns the id of the topmost failed job that can be retried, from `parentId` upwards. */
+async function findFailedAncestor(
+  parentId: string | undefined,
+  readVisible: (id: string) => Promise<JobRecord | undefined>,
+): Promise<string | undefined> {
+  let failedAncestorId: string | undefined;
+  const seenIds = new Set<string>();
+  let nextId = parentId;
+  while (nextId && !seenIds.has(nextId)) {
+    seenIds.add(nextId);
+    const ancestor = await readVisible(nextId);
+    // A job whose message an operator has dropped has nothing left to retry.
+    if (ancestor?.error?.message === DROPPED_ERROR) break;
+    if (ancestor?.state === "failed") failedAncestorId = nextId;
+    nextId = ancestor?.parentId;
+  }
+  return failedAncestorId;
 }
 
 async function readParentFate(
@@ -328,7 +342,8 @@ export async function cancelJob(
   const { queues, dryRun } = checkOptions(options, { queues: queueList, dryRun: flag });
   text("id", id);
   const records = new Records(await linkOf(requireClient(bq)));
-  const [[, record] = []] = await Array.fromAsync(readRecords(records, [id]));
+  const recordsById = new Map(await Array.fromAsync(readRecords(records, [id])));
+  const record = recordsById.get(id);
   if (record === undefined || !isInQueues(queues, record)) return false;
   for await (const part of queues ? readAllParts(records, record) : []) {
     if (isFinal(part.state) || isInQueues(queues, part)) continue;

@@ -44,22 +44,23 @@ export function trackRedrivenJobs(bq: BabelQueue, source: string): BeforeMoves |
       letters.filter(({ letter }) => failedIds.delete(letter.id)).map(async ({ move, letter }) => {
         const redrive = toRedrive(records, move, letter);
         const timer = fallbackTimerOf(records, redrive);
-        const failed = await markRedriven(records, redrive, timer, batchKey).catch(() => {
+        const replaced = await markRedriven(records, redrive, timer, batchKey).catch(() => {
           isStoreUsable = false;
           return undefined;
         });
-        return { id: letter.id, delivery: move.delivery, timer, failed };
+        return { id: letter.id, delivery: move.delivery, timer, replaced };
       }),
     );
     return async (sent) => {
-      const stored = marks.filter(({ failed }) => failed !== undefined);
+      // `replaced` is the job's failed record, and is set only if the write is known to be stored.
+      const stored = marks.filter(({ replaced }) => replaced !== undefined);
       // A write that failed may still have been stored. Its timer must go if the message was sent,
       // and must otherwise stay, to send the message of the waiting job.
-      const needless = marks.filter(({ failed, delivery }) => failed || sent.has(delivery));
+      const needless = marks.filter(({ replaced, delivery }) => replaced || sent.has(delivery));
       try {
         await Promise.all(
           stored.filter(({ delivery }) => !sent.has(delivery))
-            .map(({ id, failed, timer }) => undoRedrive(records, id, failed!, timer, batchKey)),
+            .map(({ id, replaced, timer }) => undoRedrive(records, id, replaced!, timer, batchKey)),
         );
         if (needless.length > 0) await dropTimers(records.link, needless.map(({ timer }) => timer));
       } catch (cause) {

@@ -70,6 +70,7 @@ export async function findWaitingAncestors(
     const fate = ended + endingParts.length >= total ? "starts" : "waits";
     const ancestor = { id, record, timer: timers[index], fate } as const;
     if (!alsoEnds?.(ancestor)) return ancestor;
+    // This job's own parent comes later in the list, and must count it as an ending part.
     addEndingPart(id, record);
     return { ...ancestor, fate: "ends" };
   });

@@ -51,6 +51,7 @@ export class FieldChecks {
     if (!this.#customer.hasUrnOf(message)) return;
     this.#hasSeenUrn = true;
     if (unmatched.length === 0) return;
+    // The filter misses this message. Its field has another id, is encrypted, or has no id.
     if (unmatched.some(({ hasOtherId }) => hasOtherId)) {
       if (!this.#hasSeenCustomer) this.#rivalPath ??= findRelatedPaths(data, unmatched);
       return;
@@ -67,7 +68,9 @@ export class FieldChecks {
   }
 
   gaps(): ErasureGap[] {
-    const texts = [...this.#hasSeenData ? this.#unseenFields : []].map(({ term }) =>
+    // If no message has any data, a field that was not seen says nothing about the filter.
+    const missingFields = this.#hasSeenData ? [...this.#unseenFields] : [];
+    const texts = missingFields.map(({ term }) =>
       `no message has a plain value in ${fieldNameOf(term)}`
     );
     if (this.#hasSeenCustomer && !this.#hasSeenUrn) {
@@ -112,6 +115,8 @@ function findRelatedPaths(data: unknown, readings: readonly FieldReading[]): str
 
 /** Finds the id in a field with a similar name, such as `order.customer_id` for `customer`. */
 function findRelatedPath(data: unknown, { term, test }: Condition): string | undefined {
+  // The stem is the last name in the path that is more than an index or a suffix such as `id`. So
+  // both `customers.0.id` and `customerId` have the stem `customer`.
   const stems = term.path.map((name) => simplify(name).replace(/(?:uuid|id)?s?$/, ""));
   const stem = stems.findLast((name) => /\D/.test(name)) ?? simplify(term.path.at(-1)!);
   const search = (value: unknown, path: string): string | undefined => {

@@ -152,7 +152,9 @@ function isMessageOf(record: JobRecord, clue: JobClue): boolean {
   const { state, group, updatedAtMs } = record;
   if (isForeignTo(record, message) || hasOtherUrn(record, message)) return false;
   if (group && message.seed !== undefined && message.seed !== group.seed) return false;
+  // A job in any other state has been started again since this dead letter failed.
   if (message.kind === "deadLetters") return state === "failed" || state === "cancelled";
+  // A job that ended before the message was created is an earlier one.
   return !isFinal(state) || updatedAtMs >= (message.createdAtMs ?? 0);
 }
 

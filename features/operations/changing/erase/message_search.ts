@@ -90,7 +90,10 @@ export class MessageSearch {
     this.#jobMessages = jobMessages;
   }
 
-  /** Follows the order in which a message moves. A failed attempt makes it a timer again. */
+  /**
+   * Searches the places in the order in which a message moves through them. The timers are searched
+   * again at the end, because a failed attempt turns a message back into a timer.
+   */
   async run(): Promise<this> {
     if (this.#jobMessages === undefined) await this.#searchOutbox();
     const seenTimerIds = new Set<string>();
@@ -173,22 +176,29 @@ export class MessageSearch {
     return { kind, handle, status };
   }
 
+  /** Adds a sighting if the message is wanted. Only then does it call `locate`. */
   #examine(message: ParsedMessage, locate: () => Position): void {
     const { customer, fieldChecks } = this.#erasure;
     const { id, queue, stored: { body } } = message;
-    if (this.#jobMessages?.jobIds.has(id) === false) return;
+    const jobMessages = this.#jobMessages;
+    const isFirstSearch = jobMessages === undefined;
+    if (!isFirstSearch && !jobMessages.jobIds.has(id)) return;
     const readings = customer.readFields(message);
     const owner = customer.ownerOf(message, readings);
     const isMatch = owner === "customer" || owner === "shared";
-    if (this.#jobMessages === undefined) {
+    if (isFirstSearch) {
       fieldChecks.note(message, readings);
       if (!isMatch) return;
-    } else if (isMatch && this.#jobMessages.matchedIds.has(id)) return;
+    } else if (isMatch && jobMessages.matchedIds.has(id)) {
+      // The first search has already sighted this message.
+      return;
+    }
     const { kind, handle, status, isInBacklog } = locate();
     const failedAtMs = message.deadLetter?.failedAtMs ?? null;
     const traits = this.#share({ kind, queue, urn: message.urn, status, isInBacklog, owner });
     this.sightings.push({ traits, handle, id, failedAtMs });
-    if (this.#jobMessages !== undefined || owner !== "customer" || kind === "outboxRows") return;
+    const mayLeadToJob = isFirstSearch && owner === "customer" && kind !== "outboxRows";
+    if (!mayLeadToJob) return;
     const { createdAtMs } = message;
     const [seed, messageVersion] = [seedOf(body), versionOf(body)];
     this.jobClues.push({ traits, id, seed, messageVersion, createdAtMs });

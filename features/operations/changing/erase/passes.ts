@@ -58,7 +58,9 @@ async function runPass(
   state.outcome = { gaps, completeAtMs: found.completeAtMs };
   const isClean = countsOf(found).total === 0 && !found.isWaiting;
   // A worker can move a message past one search, so a second search must agree.
-  if (isLastPass || (isClean && (state.wasClean || !found.hasWorkers))) {
+  const isConfirmedClean = isClean && (state.wasClean || !found.hasWorkers);
+  if (isLastPass || isConfirmedClean) {
+    // While there are gaps, the tags stay, so that a later erasure finds these jobs again.
     if (gaps.length === 0) await removal.untag(found.trees);
     return true;
   }

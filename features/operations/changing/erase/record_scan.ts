@@ -50,7 +50,11 @@ export function hasHandlerData(record: Partial<JobRecord>): boolean {
     [progress, lastProgress, error, cause].some((value) => value !== undefined);
 }
 
-/** An unfinished job's message shows whose it is, but not who had its id before. */
+/**
+ * Returns true if a record may have data of a finished job, whose owner no message shows any more.
+ * In an unfinished job's record, that is `previous`: the status of an earlier job with the same id.
+ * A record that cannot be read may have anything.
+ */
 function mayHoldFinishedData(record: JobRecord | undefined): boolean {
   return record === undefined ||
     hasHandlerData(isFinal(record.state) ? record : record.previous ?? {});

@@ -95,7 +95,11 @@ export class Removal {
         const needsTag = record && record.erasure !== tag && isSameJob(top, record);
         return needsTag ? { record: { ...record, erasure: tag } } : undefined;
       });
-      if (record?.erasure !== tag) return jobsOf(tree).forEach(({ id }) => changedIds.add(id));
+      if (record?.erasure !== tag) {
+        // The record is gone, or may belong to another job by now.
+        for (const { id } of jobsOf(tree)) changedIds.add(id);
+        return;
+      }
       await eraseJob(records, groups, top.id);
       for (const { id, queue, needsErasing } of jobsOf(tree)) {
         if (!needsErasing || this.#countedJobIds.has(id)) continue;
@@ -103,10 +107,10 @@ export class Removal {
         tracker.removed.add(id === top.id ? "jobs" : "parts", queue);
       }
     };
-    const unfinished = trees.filter((tree) =>
+    const treesToErase = trees.filter((tree) =>
       jobsOf(tree).some(({ id, needsErasing }) => needsErasing || messageIds.has(id))
     );
-    await this.#inBatches(unfinished, eraseTree, ({ parts }) => 1 + parts.length);
+    await this.#inBatches(treesToErase, eraseTree, ({ parts }) => 1 + parts.length);
     return changedIds;
   }
 
@@ -116,6 +120,7 @@ export class Removal {
     const { kind, queue } = messages[0]!.traits;
     const apply = await this.#planDrop(messages);
     let countedDone = 0;
+    // `done` is a running total, so only its increase is added.
     const count = ({ done }: { readonly done: number }): void => {
       tracker.removed.add(kind, queue, done - countedDone);
       countedDone = done;
@@ -173,6 +178,7 @@ export class Removal {
         size += countRecords(items[index]!);
         changes.push(change(items[index]!));
       }
+      // `allSettled` waits for every change, and `all` then throws the first failure.
       await Promise.allSettled(changes);
       await Promise.all(changes);
       this.#erasure.tracker.report("the job records");

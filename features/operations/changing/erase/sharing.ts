@@ -23,7 +23,8 @@ export function judgeTree({ top, neededBy }: Tree, messages: readonly Sighting[]
   );
   const eraseAfter = (id: string): string =>
     `Erase again once job '${id}' is done, or after 'bq jobs cancel ${id}'.`;
-  // A part's id is never reused, so only the top can have messages of another job.
+  // A _rival_ is a message that has the top's id, but is not the customer's alone. A part's id is
+  // never reused, so only the top can have messages of another job.
   const { own = [], rivals = [] } = Object.groupBy(
     messages.filter(({ id }) => id === top.id),
     ({ traits }) => traits.owner === "customer" ? "own" : "rivals",
@@ -34,11 +35,13 @@ export function judgeTree({ top, neededBy }: Tree, messages: readonly Sighting[]
       `a message on '${liveRival.traits.queue}' has the same id, and is not the customer's`;
     return leave(text, "Erase again once that message has been handled.");
   }
-  const hasLaterFailure = !own.some(isLive) && !top.isTagged &&
-    rivals.some((rival) =>
-      own.every(({ failedAtMs }) => (rival.failedAtMs ?? 0) >= (failedAtMs ?? 0))
-    );
-  if (liveRival !== undefined || hasLaterFailure) {
+  // Among dead letters, the record belongs to the one that failed last, unless its tag shows that
+  // it is the customer's.
+  const failedAfterAllOwn = (rival: Sighting): boolean =>
+    own.every(({ failedAtMs }) => (rival.failedAtMs ?? 0) >= (failedAtMs ?? 0));
+  const hasLaterFailure = !own.some(isLive) && !top.isTagged && rivals.some(failedAfterAllOwn);
+  const isRecordOfRival = liveRival !== undefined || hasLaterFailure;
+  if (isRecordOfRival) {
     return {
       erasesRecords: false,
       messages: messages.filter(({ traits }) => traits.owner === "customer"),
@@ -64,6 +67,7 @@ export function judgeTree({ top, neededBy }: Tree, messages: readonly Sighting[]
   return { erasesRecords: true, messages: [...own, ...ownParts] };
 }
 
+/** Returns true for a message that can still run. */
 function isLive({ traits }: Sighting): boolean {
   return traits.kind !== "deadLetters";
 }

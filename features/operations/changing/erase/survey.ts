@@ -95,6 +95,7 @@ async function surveyJobs(
   const seenIds = new Set(
     search.sightings.filter(({ traits }) => traits.kind !== "outboxRows").map(({ id }) => id),
   );
+  // A job's other messages, such as those of its parts, need not match the filter, so search by id.
   const jobSearch = allTrees.length === 0 ? undefined : await new MessageSearch(
     erasure,
     withQueuesOf(allTrees, erasure.queues),
@@ -109,10 +110,11 @@ async function surveyJobs(
   );
   const workers = workersIn(await readWorkerRows(records.link, records.now()));
   const runningIds = new Set(workers.flatMap(({ running }) => running.map((run) => run.messageId)));
+  // On a queue with a gap, a message that was not seen may still be there.
+  const hasMissingMessage = ({ id, queue, awaitsDrop }: Job): boolean =>
+    awaitsDrop && !seenIds.has(id) && searchGaps.every((gap) => gap.queue !== queue);
   const { running = [], orphans = [] } = Object.groupBy(
-    trees.flatMap(({ top, parts }) => [top, ...parts]).filter(({ id, queue, awaitsDrop }) =>
-      awaitsDrop && !seenIds.has(id) && searchGaps.every((gap) => gap.queue !== queue)
-    ),
+    trees.flatMap(({ top, parts }) => [top, ...parts]).filter(hasMissingMessage),
     ({ id }) => runningIds.has(id) ? "running" : "orphans",
   );
   const runningGaps = running.map((job) =>
@@ -150,7 +152,9 @@ function sortOut(
   const messages: Sighting[] = [];
   for (const sighting of sightings) {
     const tree = treeOf(sighting);
-    ((tree && doubtfulTrees.get(tree)) ?? messages).push(sighting);
+    const doubtfulMessages = tree && doubtfulTrees.get(tree);
+    if (doubtfulMessages === undefined) messages.push(sighting);
+    else doubtfulMessages.push(sighting);
   }
   const trees = allTrees.filter((tree) => !doubtfulTrees.has(tree));
   const gaps: ErasureGap[] = [];

@@ -82,9 +82,12 @@ function applyWithProgress(session: Session, plan: ErasurePlan): Promise<Erasure
   return withProgress(session, (showProgress) =>
     plan.apply({
       signal: session.io.signal,
-      // A bar would stand still during the searches before and after the removals.
-      onProgress: ({ done, examined }) =>
-        done > 0 && done < plan.count ? showProgress(done, plan.count) : showProgress(examined),
+      onProgress: ({ done, examined }) => {
+        // A bar would stand still during the searches before and after the removals, so those
+        // show the number of examined items instead.
+        const isRemoving = done > 0 && done < plan.count;
+        return isRemoving ? showProgress(done, plan.count) : showProgress(examined);
+      },
     }));
 }
 
@@ -97,7 +100,9 @@ function explainMissingCompanion<Summary extends ErasureSummary>(
   summary: Summary,
 ): Summary {
   const gaps = summary.gaps.flatMap((gap) => {
-    if (gap.place !== "the companion" || !gap.text.startsWith("none is configured")) return [gap];
+    const isMissingCompanion = gap.place === "the companion" &&
+      gap.text.startsWith("none is configured");
+    if (!isMissingCompanion) return [gap];
     return rulesOutCompanion ? [] : [{ ...gap, nextStep: NAME_THE_COMPANION }];
   });
   return { ...summary, gaps };

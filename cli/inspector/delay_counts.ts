@@ -38,24 +38,31 @@ export class DelayCounts {
     const queues = rows.filter((row) => isCounted(row) && this.#site.mayRecount(row))
       .slice(0, MAX_RECOUNTED_QUEUES).map(({ queue }) => queue);
     if (queues.length === 0) return [];
-    return (await this.#site.stats(queues, false).catch(() => [])).filter(isCounted);
+    const cheap = false;
+    const fullRows = await this.#site.stats(queues, cheap).catch(() => []);
+    return fullRows.filter(isCounted);
   }
 }
 
+/** Returns true if the count succeeded. `timers` is null while the companion is down. */
 function isCounted({ error, missing, timers }: QueueWithStatus): boolean {
   return error === undefined && !missing && timers !== null;
 }
 
 function withDelayed(row: QueueWithStatus, full: QueueWithStatus | undefined): QueueWithStatus {
   if (full === undefined || full.unknown?.includes("delayed") || !isCounted(row)) return row;
+  // The cheap count's `limitation` says that delayed messages are left out, which stops being true.
   const { unknown = [], limitation: _, ...counts } = row;
   const stillUnknown = unknown.filter((key) => key !== "delayed");
   // Only the status of a queue with nothing to do depends on its delayed messages.
   const isQuiet = ({ ready, status }: QueueWithStatus): boolean =>
     ready === 0 && !status.cure && (status.state === "unknown" || status.state === "idle");
+  // `delayed` includes the companion's timers. The full count may be several seconds old, so take
+  // only the broker's part from it, and the timers from the fresh row.
+  const delayedInBroker = full.delayed - (full.timers ?? 0);
   return {
     ...counts,
-    delayed: full.delayed - (full.timers ?? 0) + (row.timers ?? 0),
+    delayed: delayedInBroker + (row.timers ?? 0),
     ...(stillUnknown.length > 0 && { unknown: stillUnknown }),
     status: isQuiet(row) && isQuiet(full) ? full.status : row.status,
   };

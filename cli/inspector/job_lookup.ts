@@ -30,10 +30,12 @@ export class TimerJobs {
   /** Returns the job of a timer, if it has one. The result settles only after `load`. */
   jobOf({ id, urn, createdAtMs }: FoundMessage): Promise<JobDetails | undefined> {
     this.#ids.push(id);
-    // A message that is newer than a finished job has only reused that job's id.
-    const isJobOfTimer = (job: JobDetails): boolean =>
-      job.id === id && (job.urn ?? urn) === urn &&
-      (job.state !== "cancelled" || (createdAtMs ?? 0) <= job.updatedAtMs);
+    const isJobOfTimer = (job: JobDetails): boolean => {
+      const urnMatches = (job.urn ?? urn) === urn;
+      // A message that is newer than a cancelled job has only reused that job's id.
+      const hasReusedId = job.state === "cancelled" && (createdAtMs ?? 0) > job.updatedAtMs;
+      return job.id === id && urnMatches && !hasReusedId;
+    };
     return this.#jobs.promise.then((jobs) => jobs.find(isJobOfTimer));
   }
 

@@ -15,7 +15,10 @@ export function limitClient(bq: BabelQueue, queues: readonly string[] | undefine
   return sharesDeadLetterQueue(bq) ? withAllowedQueues(bq, queues) : bq;
 }
 
-/** Like `limitClient`, whatever the dead-letter queues are. */
+/**
+ * Like `limitClient`, but returns a limited view even if each queue has its own dead-letter queue.
+ * A drop of timers needs that, because a parent job may be in another queue.
+ */
 export function withAllowedQueues(
   bq: BabelQueue,
   queues: readonly string[] | undefined,
@@ -43,5 +46,6 @@ export function mayHideDeadLetters(
 }
 
 function sharesDeadLetterQueue({ internals }: BabelQueue): boolean {
+  // If two arbitrary queue names have the same dead-letter queue, it is taken to be shared by all.
   return internals.deadLetterQueueOf("a") === internals.deadLetterQueueOf("b");
 }

@@ -93,6 +93,7 @@ export const PARTS_WERE_RETRIED =
 /** Returns true if a parent failed because of a part, and no part is failed any more. */
 export function hasOutdatedPartError({ id, state, parts, error }: FoundJob): boolean {
   if (state !== "failed" || parts?.failed !== 0 || error === undefined) return false;
+  // The record has no code for this error, so match the text from `features/jobs/part_check.ts`.
   return error.message.startsWith(`Cannot run job '${id}': its part `) &&
     error.message.includes("' has failed") && error.message.includes(". Retry the job");
 }
@@ -101,8 +102,10 @@ export function hasOutdatedPartError({ id, state, parts, error }: FoundJob): boo
 export function canRetry(job: JobDetails): boolean {
   if (job.state === "failed") return !wasDropped(job);
   const { state, failedParts = [], otherParts = [] } = job;
-  return state !== "cancelled" &&
-    (!failedParts.every(wasDropped) || otherParts.some(({ parts }) => parts?.failed));
+  if (state === "cancelled") return false;
+  const hasRetriablePart = failedParts.some((part) => !wasDropped(part));
+  const hasFailedNestedPart = otherParts.some(({ parts }) => parts?.failed);
+  return hasRetriablePart || hasFailedNestedPart;
 }
 
 /** Describes how many of a job's parts have ended, and how; undefined if it has no parts. */

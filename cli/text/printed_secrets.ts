@@ -21,15 +21,23 @@ const BARE = /[^\s"'`,;\\]/;
 
 /**
  * A quoted value without a space. The second group captures its quote, with the backslashes that it
- * has inside another string. `<id>` may have been a name such as `S3_SECRET`.
+ * has inside another string. `<id>` may have been a name such as `S3_SECRET`, and `b` is the prefix
+ * of Python's bytes. An empty value, or one that is only a placeholder, stays visible. The value
+ * ends before the same quote without a further backslash, or at the end of the text.
  */
 const QUOTED =
   pattern`((?:${NAME}|<id>)${SEPARATOR}b?(\\{0,15}["'\`]))(?!\2|<\w+>\2)\S+?(?=(?<!\\)\2|…?$)`;
 
-/** A placeholder counts as a digit, but not as a letter. */
+/**
+ * Looks ahead for a digit and for a letter in a value without quotes. A placeholder counts as a
+ * digit, but not as a letter, so the lookbehind excludes the letters of `<id>` and `<n>`.
+ */
 const HAS_LETTER_AND_DIGIT =
   pattern`(?=${BARE}{0,200}?(?:\d|<id>|<n>))(?=${BARE}{0,200}?(?<!<|<i(?=d>))[a-z])`;
-/** A value without quotes that has a letter and a digit. `secrets.ts` masks any `name=value`. */
+/**
+ * A value without quotes that has a letter and a digit. Closing brackets at its end stay visible.
+ * The form `name=value` is excluded, because `secrets.ts` masks that whatever the value is.
+ */
 const UNQUOTED =
   pattern`((?:${NAME})(?!=[^\s>])${SEPARATOR})${HAS_LETTER_AND_DIGIT}${BARE}*(?![)}\]])${BARE}`;
 
@@ -74,7 +82,10 @@ const ARGUMENT = /(?:\\?"[^"\n]{1,200}"|'[^'\n]{1,200}'|[^\s"'`]+)/;
 /** The argument after an option such as `--password`, but not a usage text's `<password>`. */
 const LONG_OPTION =
   pattern`(--(?!no-)[a-z-]{0,30}(?:${NAME}) +)(?!-|${PROSE}|<(?!id>|n>))${ARGUMENT}`;
-/** MySQL's `-p`, which grouping may have made part of an `<id>`. `-P` is the port. */
+/**
+ * MySQL's `-p`, which grouping may have made part of an `<id>`. `-P` is the port, so this is not
+ * built with `pattern`, which ignores case.
+ */
 const MYSQL_OPTION = new RegExp(
   String.raw`( -(?:p|(?=<id>)))(?<=\b(?:mysql|mariadb)[^\n|&]{0,300})${ARGUMENT.source}`,
   "g",

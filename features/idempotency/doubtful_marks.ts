@@ -9,7 +9,8 @@
  * 3. A redrive, which is the same message on its first attempt, removes the mark and runs. An exact
  *    copy of that message cannot be told from a redrive.
  *
- * Stores hold these numbers, so never change them.
+ * A _mark_ is the store's record that a key was handled. Its _consumer_ is a number that says who
+ * made it (see `identity.ts`). Stores hold the reserved numbers, so never change them.
  *
  * @module
  */
@@ -18,6 +19,7 @@ import { NonRetriableError } from "../../core/errors.ts";
 import { type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
 import { hashOf, type Identity } from "./identity.ts";
 
+/** The consumer of a doubtful mark for which no message has been dead-lettered yet. */
 export const MAY_BE_UNFINISHED = 100_000_000;
 /** How many of the numbers that follow `MAY_BE_UNFINISHED` stand for a dead letter. */
 const DEAD_LETTER_CONSUMERS = 9_999;
@@ -29,10 +31,12 @@ export function mayHaveStoppedEarly(ctx: HandlerContext): boolean {
   return reason !== undefined && wasSignalRead && !isCancelled;
 }
 
-/** A message's own consumer may happen to be a reserved number. Its mark is then an ordinary one. */
+/** Returns true if a mark with the consumer `markedBy` is doubtful. */
 export function isDoubtful(markedBy: number, { consumer }: Identity): boolean {
-  return markedBy !== consumer && markedBy >= MAY_BE_UNFINISHED &&
+  const isReserved = markedBy >= MAY_BE_UNFINISHED &&
     markedBy <= MAY_BE_UNFINISHED + DEAD_LETTER_CONSUMERS;
+  // A message's own consumer may happen to be a reserved number. Its mark is then an ordinary one.
+  return isReserved && markedBy !== consumer;
 }
 
 /** Returns the consumer of a mark that waits for the redrive of this message. */

@@ -47,8 +47,10 @@ function stringsIn(data: unknown): string[] {
   const strings: string[] = [];
   const collect = (_name: string, value: unknown): unknown => {
     if (typeof value === "string") strings.push(value);
+    // Only objects need a visit. Leaving out the rest also keeps a BigInt from throwing.
     return typeof value === "object" ? value : undefined;
   };
+  // `JSON.stringify` only serves to walk the payload, so its result is not used.
   orUndefined(() => JSON.stringify(data, collect));
   return strings;
 }

@@ -16,7 +16,8 @@ export function timerJobMark(site: Site, job: JobDetails | undefined): Html {
   const { id, parentId, parts, state } = job;
   const link = (id: string, text: string): Html =>
     html`<a href="${site.link("jobs", { id })}">${displayText(text, 60)}</a>`;
-  const isDeadline = state === "waiting" && parts !== undefined && parts.ended < parts.total;
+  // While a parent still waits for parts, its timer's due time is the deadline for them.
+  const waitsForParts = state === "waiting" && parts !== undefined && parts.ended < parts.total;
   const marks = [
     state === "cancelled" && html`
       ${link(id, "Cancelled")}, so it will not run, even if sent.
@@ -24,7 +25,7 @@ export function timerJobMark(site: Site, job: JobDetails | undefined): Html {
     parts && html`
       ${link(id, "Parent job")}: ${partCounts(job)}.
     `,
-    isDeadline && "It stops waiting for them when it is due. ",
+    waitsForParts && "It stops waiting for them when it is due. ",
     parentId && html`Part of ${link(parentId, parentId)}.`,
   ].filter(Boolean);
   return html`${marks.length > 0 && html`<p class="quiet">${marks}</p>`}`;

@@ -116,7 +116,9 @@ export class Picker {
     await this.#shelves.restore(() => this.#demand.keyRoom(this.#inTransitKeys), max);
     // After meeting full keys, claim a whole round (up to `MAX_BATCH_SIZE`) to reach the other keys.
     const minSize = this.#fullKeySkips > 0 ? Math.round(this.turns.roundSize) : 0;
-    const size = Math.max(Math.min(max + shares.skipsBefore(max), this.#maxUsefulClaim()), minSize);
+    const sizeWithSkips = max + shares.skipsBefore(max);
+    const usefulSize = Math.min(sizeWithSkips, this.#maxUsefulClaim());
+    const size = Math.max(usefulSize, minSize);
     this.#wasCostly = false;
     this.#wasFutile = false;
     this.#fullKeySkips = 0;
@@ -138,7 +140,9 @@ export class Picker {
     const picked = filtersReleases
       ? this.#pick(decoded, max)
       : { toRelease: decoded, skipped: [], placed: [], spare: [], isFutile: false };
-    return entries.length > 0 || this.#line.hasOnlyShelved ? { ...picked, unreadable } : undefined;
+    // A claim does not reach the shelves, so an empty claim does not prove that the line is empty.
+    const isLineEmpty = entries.length === 0 && !this.#line.hasOnlyShelved;
+    return isLineEmpty ? undefined : { ...picked, unreadable };
   }
 
   /**
@@ -161,19 +165,23 @@ export class Picker {
     const room = this.#demand.keyRoom(this.#inTransitKeys);
     const newKeys = this.turns.recordClaim(decoded.map(({ key }) => key), !this.#line.hasRounds);
     shares.findSlowKeys(this.turns, room, this.#shelves.keys);
-    const sorted = this.#sortOut(decoded, max, room);
-    const { toRelease: due } = sorted;
+    const groups = this.#sortOut(decoded, max, room);
+    const releaseCount = groups.toRelease.length;
     // One new key suggests that more follow, so the feeder should keep claiming. But `turns`
     // reports a key with few entries as new again and again, so count each key only once.
     const hasNewKey = newKeys.some((key) => !this.#alreadyReportedKeys.has(key));
     for (const key of newKeys) this.#alreadyReportedKeys.add(key);
-    if (due.length > 0) this.#alreadyReportedKeys.clear();
-    this.#wasCostly = this.#fullKeySkips > Math.max(SMALL_CLAIM_SIZE, due.length) && !hasNewKey;
+    if (releaseCount > 0) this.#alreadyReportedKeys.clear();
+    const wasMostlyFullKeys = this.#fullKeySkips > Math.max(SMALL_CLAIM_SIZE, releaseCount);
+    this.#wasCostly = wasMostlyFullKeys && !hasNewKey;
     const hasMetFullKeys = this.#fullKeySkips > 0 || this.#line.hasOnlyShelved;
     this.#wasFutile = hasMetFullKeys && !hasNewKey && !this.anyKeyRunsLow(room);
-    const lastByKey = new Map(this.#demand.hasCap ? decoded.map((one) => [one.key, one]) : []);
-    for (const [key, { message }] of lastByKey) this.returns.recordClaim(key, message.body);
-    return { ...sorted, isFutile: this.#wasFutile };
+    if (this.#demand.hasCap) {
+      // A later entry replaces an earlier one, so the map ends up with each key's last message.
+      const lastMessageByKey = new Map(decoded.map(({ key, message }) => [key, message]));
+      for (const [key, { body }] of lastMessageByKey) this.returns.recordClaim(key, body);
+    }
+    return { ...groups, isFutile: this.#wasFutile };
   }
 
   /** Decides for each claimed entry whether it is released now, and otherwise where it waits. */
@@ -183,24 +191,25 @@ export class Picker {
     room: KeyRoom,
   ): Omit<Picked, "unreadable" | "isFutile"> {
     const { shares } = this.#demand;
-    const due: ClaimedEntry[] = [];
+    const toRelease: ClaimedEntry[] = [];
     const skipped: ClaimedEntry[] = [];
     const placed: Placement[] = [];
     const spare: ClaimedEntry[] = [];
     const hasOneKey = decoded.every(({ key }) => key === decoded[0]!.key);
-    // Spare entries of capped keys keep the rounds that they had. In one round, the oldest would go
-    // first, and a new key would wait for them all.
     const turnCounts = new Map<Key, number>();
+    /** Counts a turn of the key, and returns how many turns it has had before in this claim. */
     const takeTurn = (key: Key): number => {
       const count = turnCounts.get(key) ?? 0;
       turnCounts.set(key, count + 1);
       return count;
     };
     const skip = (candidate: ClaimedEntry): void => {
-      // The rest of a claim that has served its only key hides no other key, so it can stay in front.
-      const mayStay = hasOneKey && due.length > 0 && !this.#shelves.isBehindShelf(candidate);
+      // A shelf keeps an entry from hiding other keys. If the claim contains only one key, and has
+      // released some of its entries, the rest hide no other key and can stay at the front.
+      const hasServedOnlyKey = hasOneKey && toRelease.length > 0;
+      const mayStayInFront = hasServedOnlyKey && !this.#shelves.isBehindShelf(candidate);
       if (!this.#shelves.accepts(candidate)) skipped.push(candidate);
-      else if (mayStay) spare.push(candidate);
+      else if (mayStayInFront) spare.push(candidate);
       else placed.push([candidate.entry, this.#shelves.add(candidate)]);
     };
     for (const candidate of decoded) {
@@ -213,19 +222,27 @@ export class Picker {
         skip(candidate);
       } else if (this.#shelves.isBehindShelf(candidate)) {
         skip(candidate);
-      } else if (due.length === max) {
+      } else if (toRelease.length === max) {
+        // The entry could run, but enough have been picked, so it is written back.
         shares.spend(data.length);
-        if (hasOneKey || !this.#demand.hasCap) spare.push(candidate);
-        else placed.push([candidate.entry, this.#line.rounds.head - 1 + takeTurn(key)]);
+        if (hasOneKey || !this.#demand.hasCap) {
+          spare.push(candidate);
+        } else {
+          // Each entry of a capped key gets a round of its own again, starting just before the
+          // head. If they shared one round, the oldest would go first, and a new key would have to
+          // wait for them all.
+          const roundBeforeHead = this.#line.rounds.head - 1;
+          placed.push([candidate.entry, roundBeforeHead + takeTurn(key)]);
+        }
       } else {
         shares.recordRelease(key);
         takeTurn(key);
         room.add(key);
         this.#inTransitKeys.push(key);
-        due.push(candidate);
+        toRelease.push(candidate);
       }
     }
-    return { toRelease: due, skipped, placed, spare };
+    return { toRelease, skipped, placed, spare };
   }
 
   #keyOf({ body, headers = NO_HEADERS, key = null }: Timer["message"]): Key {

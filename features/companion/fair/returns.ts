@@ -19,12 +19,15 @@ import { type Key, MAX_KEYS } from "./turns.ts";
  */
 const MAX_RETURNS_PER_CLAIM = 40;
 
+/** Tells returning messages from new ones, for one subscription. */
 export class Returns {
+  /** For each key, the creation time of its last claimed entry, and how many more may return. */
   readonly #frontByKey: Map<Key, { readonly createdAtMs: number; returnsLeft: number }> =
     new BoundedMap(MAX_KEYS);
 
   /** Records the last entry of a key in a claim. */
   recordClaim(key: Key, body: Uint8Array): void {
+    // Without a creation time, no message counts as older than this entry.
     const createdAtMs = projectionOf(body)?.createdAtMs ?? -Infinity;
     this.#frontByKey.set(key, { createdAtMs, returnsLeft: MAX_RETURNS_PER_CLAIM });
   }
@@ -33,8 +36,10 @@ export class Returns {
   take(key: Key, body: Uint8Array): boolean {
     const front = this.#frontByKey.get(key);
     if (front === undefined || front.returnsLeft === 0) return false;
-    const isOlder = (projectionOf(body)?.createdAtMs ?? Infinity) <= front.createdAtMs;
-    if (isOlder) front.returnsLeft--;
-    return isOlder;
+    // A message without a creation time counts as new.
+    const createdAtMs = projectionOf(body)?.createdAtMs ?? Infinity;
+    const isReturning = createdAtMs <= front.createdAtMs;
+    if (isReturning) front.returnsLeft--;
+    return isReturning;
   }
 }

@@ -2,9 +2,10 @@
  * The stored form of a _shelf_, on which the entries of one capped key wait in order. See
  * `shelves.ts`.
  *
- * A shelf is a value of `dueAtMs` that follows from the key, above every round of the line. The store
- * sorts its entries by id, so an entry's id begins with its message's creation time. A release that
- * knows no shelves takes them for late rounds, and so sends their entries last.
+ * A shelf is a value of `dueAtMs` that is computed from the key, and lies above every round of the
+ * line. The store sorts entries with the same `dueAtMs` by id, so an entry's id begins with its
+ * message's creation time. A version of this library without shelves takes them for late rounds,
+ * and so sends their entries last.
  *
  * @module
  */
@@ -19,6 +20,7 @@ export const FIRST_SHELF = 1e11;
 const HASH_DIGITS = 10;
 
 const TIME_DIGITS = 9;
+/** Matches `orderedIdOf`: a time, one digit, another time, and a unique id of 24 characters. */
 const ORDERED_ID = /^[0-9a-z]{43}$/;
 
 export function shelfOf(key: string): number {

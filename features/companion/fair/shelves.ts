@@ -62,7 +62,10 @@ export class Shelves {
   readonly #turns: Turns;
   readonly #clock: Clock;
   readonly #keyOf: (entry: StoredTimer) => Key;
-  /** By their `dueAtMs`. The shelf that was restored longest ago is first. */
+  /**
+   * The known shelves by _position_, which is the `dueAtMs` that a shelf's entries share. The shelf
+   * that was restored longest ago is first.
+   */
   readonly #shelves: Map<number, Shelf> = new Map();
   /** Where the survey in progress continues, or undefined between surveys. */
   #surveyFrom: number | undefined;
@@ -119,20 +122,22 @@ export class Shelves {
     await this.#surveyIfDue();
     if (this.#shelves.size === 0) return;
     const room = keyRoom();
-    const counts = new Map<number, number>();
-    const share = Math.ceil(max / Math.min(this.#shelves.size, MAX_SHELVES_PER_RESTORE));
-    let total = 0;
+    const countByPosition = new Map<number, number>();
+    const countWithoutCap = Math.ceil(max / Math.min(this.#shelves.size, MAX_SHELVES_PER_RESTORE));
+    let totalCount = 0;
     for (const [position, shelf] of this.#shelves) {
-      if (counts.size === MAX_SHELVES_PER_RESTORE || total >= MAX_BATCH_SIZE) break;
+      if (countByPosition.size === MAX_SHELVES_PER_RESTORE || totalCount >= MAX_BATCH_SIZE) break;
       this.#skipTurnsOfSlowKey(shelf, room);
       if (!this.#isWanted(shelf, room)) continue;
-      const count = shelf.key === undefined ? share : this.#takeRoom(shelf.key, room);
-      counts.set(position, count);
-      total += count;
+      const count = shelf.key === undefined ? countWithoutCap : this.#takeRoom(shelf.key, room);
+      countByPosition.set(position, count);
+      totalCount += count;
     }
-    const maxBytes = Math.ceil(MAX_BATCH_BYTES / counts.size);
+    const maxBytes = Math.ceil(MAX_BATCH_BYTES / countByPosition.size);
     const batches = await Promise.all(
-      [...counts].map(([position, count]) => this.#takeFirstEntries(position, count, maxBytes)),
+      [...countByPosition].map(([position, count]) =>
+        this.#takeFirstEntries(position, count, maxBytes)
+      ),
     );
     const { head, passed } = this.#line.rounds;
     const restored = batches.filter((batch) => batch !== undefined);
@@ -140,11 +145,12 @@ export class Shelves {
     // A key that is alone has nobody to take turns with, so one round serves all its entries. Each
     // further round would only bring one of its later entries to the shelf.
     const isAlone = new Set([...keys, ...this.#turns.keys()]).size === 1;
-    // Otherwise it begins in the next round, because it may have had its turn in this one.
+    // Among other keys, it begins in the next round, because it may have had its turn in this one.
     const roundsAhead = (index: number): number => isAlone ? 0 : index + 1;
     const placements: Placement[] = [];
     for (const { shelf, entries } of restored) {
-      shelf.nextTurn = passed + roundsAhead(entries.length - 1) + 1;
+      const lastEntryTurn = passed + roundsAhead(entries.length - 1);
+      shelf.nextTurn = lastEntryTurn + 1;
       placements.push(...entries.map((entry, i) => [entry, head + roundsAhead(i)] as const));
     }
     // The new version stops a slower worker from restoring an entry that is already claimed.
@@ -191,13 +197,17 @@ export class Shelves {
     maxBytes: number,
   ): Promise<{ shelf: Shelf; entries: StoredTimer[] } | undefined> {
     const shelf = this.#shelves.get(position)!;
+    // One extra entry shows whether any remain on the shelf, and which of them is first.
     const page = await this.#line.listShelved(position, { max: count + 1, maxBytes });
+    // The page may continue into the following shelves.
     const entries = page.filter(({ dueAtMs }) => dueAtMs === position);
+    // If entries remain, the shelf is added again below, which moves it to the end of the map.
     this.#shelves.delete(position);
     if (entries.length === 0) return undefined;
     const isCutShort = page.reduce((sum, { data }) => sum + data.length, 0) >= maxBytes;
     shelf.firstId = entries.at(-1)!.id;
-    if (entries.length > count || isCutShort) this.#shelves.set(position, shelf);
+    const mayHaveMore = entries.length > count || isCutShort;
+    if (mayHaveMore) this.#shelves.set(position, shelf);
     return { shelf, entries: entries.slice(0, count) };
   }
 
@@ -214,7 +224,7 @@ export class Shelves {
       const page = await this.#line.listShelved(this.#surveyFrom, SURVEY_PAGE);
       for (const [position, [first]] of Map.groupBy(page, ({ dueAtMs }) => dueAtMs)) {
         const key = this.#demand.hasCap ? this.#keyOf(first!) : undefined;
-        const { nextTurn = this.#line.rounds.passed } = this.#shelves.get(position) ?? {};
+        const nextTurn = this.#shelves.get(position)?.nextTurn ?? this.#line.rounds.passed;
         this.#shelves.set(position, { key, firstId: first!.id, nextTurn });
       }
       this.#surveyFrom = page.length > 0 ? page.at(-1)!.dueAtMs + 1 : undefined;

@@ -107,6 +107,7 @@ export class SqlTimers {
       await this.#rows.delete(tx, matchingIdsOf(rows, placeholders));
       const matchingIds = new Set(matchingIdsOf(rows, expectedVersions).map(textOf));
       const isMatch = expectedVersions.map(({ id }) => matchingIds.has(id.toWellFormed()));
+      // A swap that expects no row has already inserted its first timer above.
       const remainingWrites = swaps.flatMap(({ expected, timers }, index) =>
         isMatch[index] ? timers.slice(expected ? 0 : 1) : []
       );
@@ -121,6 +122,7 @@ export class SqlTimers {
   ): Promise<readonly ReplacementResult[]> {
     const ids = entries.flatMap(({ timer, otherId }) => [timer.id, otherId]);
     const found = await this.find(ids, signal);
+    // Each entry has two _holders_: the stored timers, if any, with its own id and its `otherId`.
     const holders = entries.map((_, index) => [found[2 * index], found[2 * index + 1]] as const);
     const mayStore = entries.map(({ bodyStart }, index) =>
       holders[index]!.every((holder) => !holder || hasBodyStart(holder.data, bodyStart))
@@ -144,7 +146,9 @@ export class SqlTimers {
     const condition = bodyStartCondition(this.#dialect, entries);
     const keptRows = await this.#calls.write(signal, async (tx) => {
       const writtenCount = await this.#rows.write(tx, rows, condition);
-      if (writtenCount === rows.length && this.#dialect !== "mysql") return [];
+      // MySQL counts written rows in its own way, so there only the versions show what was stored.
+      const isCountReliable = this.#dialect !== "mysql";
+      if (isCountReliable && writtenCount === rows.length) return [];
       const storedIds = new Set((await this.#lockUnchanged(tx, timers)).map(textOf));
       const keptIds = idsOf(rows).filter((id) => !storedIds.has(textOf(id)));
       return await this.#rows.lock(tx, keptIds, TIMER_COLUMNS, "wait");
@@ -295,15 +299,11 @@ export class SqlTimers {
   ): Promise<readonly StoredTimer[]> {
     const from = after && [after.dueAtMs, bytesOf(after.id)] as const;
     const range = { from, untilMs: Number.MAX_SAFE_INTEGER, max, backwards };
-    const rows = await this.#calls.read(
-      signal,
-      (db) =>
-        maxBytes === undefined
-          ? this.#readPage(db, queue, TIMER_COLUMNS, range)
-          : this.#dialect === "mysql"
-          ? this.#readInGrowingPages(db, queue, range, maxBytes)
-          : this.#readPageUpToBytes(db, queue, range, maxBytes),
-    );
+    const rows = await this.#calls.read(signal, (db) => {
+      if (maxBytes === undefined) return this.#readPage(db, queue, TIMER_COLUMNS, range);
+      if (this.#dialect === "mysql") return this.#readInGrowingPages(db, queue, range, maxBytes);
+      return this.#readPageUpToBytes(db, queue, range, maxBytes);
+    });
     return rows.map(toTimer);
   }
 
@@ -359,7 +359,9 @@ export class SqlTimers {
         budget.timers--;
         budget.bytes -= (row["data"] as Uint8Array).length;
       }
-      if (page.length < range.max && candidates.length === page.length) break;
+      const isLastPage = page.length < range.max;
+      const hasTriedWholePage = candidates.length === page.length;
+      if (isLastPage && hasTriedWholePage) break;
       from = [Number(candidates.at(-1)!["due_at"]), idsOf(candidates).at(-1)!];
     }
     return [...acceptedRows.values()];
@@ -382,9 +384,12 @@ export class SqlTimers {
     range: Range,
     maxBytes: number,
   ): Promise<readonly SqlRow[]> {
-    const [page, values] = await this.#pageQuery(queue, "due_at, LENGTH(data) AS size", range);
-    const offset = `SUM(size) OVER (ORDER BY ${sortOrder(range)} ROWS UNBOUNDED PRECEDING) - size`;
-    const sumSql = `SELECT id AS page_id, ${offset} AS bytes_before FROM (${page}) AS sized`;
+    const [pageSql, values] = await this.#pageQuery(queue, "due_at, LENGTH(data) AS size", range);
+    // The running total of the sizes, without the row's own size.
+    const bytesBeforeSql = `SUM(size) OVER (ORDER BY ${sortOrder(range)} ` +
+      "ROWS UNBOUNDED PRECEDING) - size";
+    const sumSql =
+      `SELECT id AS page_id, ${bytesBeforeSql} AS bytes_before FROM (${pageSql}) AS sized`;
     const sql = `SELECT id, ${TIMER_COLUMNS} FROM (${sumSql}) AS summed ` +
       `JOIN ${this.#rows.name} ON id = page_id WHERE bytes_before < ? ORDER BY ${sortOrder(range)}`;
     return await queryStoreRows(db, sql, [...values, Math.min(maxBytes, Number.MAX_SAFE_INTEGER)]);
@@ -431,7 +436,8 @@ export class SqlTimers {
     // With `queue_key = ?`, MariaDB reads from one end of the queue instead of seeking to the
     // position, so the equality is written as a range.
     const queueOrder = backwards ? "queue_key DESC" : "queue_key";
-    const [queueCondition, order, keys] = (backwards || from) && this.#dialect === "mysql"
+    const mustSeek = backwards || from !== undefined;
+    const [queueCondition, order, keys] = mustSeek && this.#dialect === "mysql"
       ? ["queue_key >= ? AND queue_key <= ?", `${queueOrder}, ${sortOrder(range)}`, [key, key]]
       : ["queue_key = ?", sortOrder(range), [key]];
     const conditions = [queueCondition];

@@ -158,15 +158,19 @@ export class CallBatcher<Request, Answer> {
   }
 
   #takeBatch({ unsent, loopCount }: Lane<Request, Answer>): Pending<Request, Answer>[] {
-    // The server works on one share while this process encodes the next, or reads the last.
     const { maxInFlight = 1, maxBatchBytes = MAX_BATCH_BYTES } = this.#options;
-    const shareCount = 1 + maxInFlight - loopCount;
+    // Divide the requests between this loop and those that may still start. The server can then
+    // work on one share while this process encodes the next, or reads the answer to the previous.
+    const spareLoopCount = maxInFlight - loopCount;
+    const shareCount = 1 + spareLoopCount;
     const shareSize = Math.max(MIN_SHARE_SIZE, Math.ceil(unsent.size / shareCount));
     const maxSize = Math.min(MAX_BATCH_SIZE, shareSize);
-    // The calls share a connection, and each one's timeout runs while those before it are sent.
+    // The calls share a connection, and each one's timeout runs while those before it are sent. So
+    // the limit on bytes applies to all of them together.
     const maxBytes = maxBatchBytes / maxInFlight;
     const batch: Pending<Request, Answer>[] = [];
-    const ids = new Set<string>();
+    // This stays empty unless `isDistinct` is set.
+    const takenIds = new Set<string>();
     let bytes = 0;
     for (const queued of unsent) {
       const error = queued.calledOff?.();
@@ -177,8 +181,9 @@ export class CallBatcher<Request, Answer> {
       }
       bytes += queued.bytes ?? 0;
       if (batch.length === maxSize || (batch.length > 0 && bytes > maxBytes)) break;
-      if (ids.has(queued.id)) continue;
-      if (this.#options.isDistinct) ids.add(queued.id);
+      // A second request with the same id stays in the lane for a later batch.
+      if (takenIds.has(queued.id)) continue;
+      if (this.#options.isDistinct) takenIds.add(queued.id);
       unsent.delete(queued);
       batch.push(queued);
     }
@@ -213,6 +218,7 @@ export class CallBatcher<Request, Answer> {
     } finally {
       const [next] = this.#semaphoreWaiters;
       if (next) {
+        // The permit passes straight to the oldest waiter, so the count stays the same.
         this.#semaphoreWaiters.delete(next);
         next.resolve();
       } else {

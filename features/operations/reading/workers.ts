@@ -112,9 +112,9 @@ export async function readWorkforce(
   const [reports, admin] = await Promise.all([pendingReports, companionAdmin(bq)]);
   const [pauses, timerQueues] = await Promise.all([admin.pauses(), queues ? [] : admin.queues()]);
   const [live, silent] = [workersIn(reports.live), workersIn(reports.silent)];
-  const queueNames = queues ??
-    [...timerQueues, ...[...pauses, ...live, ...silent].flatMap((entry) => entry.queue ?? [])]
-      .sort();
+  // The pause of all queues names no queue.
+  const reportedQueues = [...pauses, ...live, ...silent].flatMap(({ queue }) => queue ?? []);
+  const queueNames = queues ?? [...timerQueues, ...reportedQueues].sort();
   const liveByQueue = Map.groupBy(live, ({ fullName }) => fullName);
   const silentByQueue = Map.groupBy(silent, ({ fullName }) => fullName);
   const pauseOfAll = pauses.find(({ queue }) => queue === null) ?? null;
@@ -137,10 +137,8 @@ export async function readWorkforce(
 export function keysOf(live: readonly FoundWorker[]): Pick<QueueWork, "keys" | "limitedKeys"> {
   const keys = busiestKeys(live);
   const limits = live.flatMap(({ waits }) => waits?.rateLimits ?? []);
-  const limitedKeys = [...new Set(limits.flatMap(({ key }) => key ?? []))].slice(
-    0,
-    MAX_LISTED_KEYS,
-  );
+  const refusedKeys = new Set(limits.flatMap(({ key }) => key ?? []));
+  const limitedKeys = [...refusedKeys].slice(0, MAX_LISTED_KEYS);
   return { ...(keys.length > 0 && { keys }), ...(limitedKeys.length > 0 && { limitedKeys }) };
 }
 
@@ -148,16 +146,22 @@ export function keysOf(live: readonly FoundWorker[]): Pick<QueueWork, "keys" | "
 export function busiestKeys(live: readonly FoundWorker[]): KeyLoad[] {
   const loads = live.flatMap(({ waits }) => waits?.keys ?? []);
   return [...Map.groupBy(loads, ({ key }) => key).values()]
-    .map((loadsOfKey) =>
-      loadsOfKey.reduce((total, load) => ({
-        ...(total.isAtCap ? total : load),
-        running: total.running + load.running,
-        waiting: total.waiting + load.waiting,
-      }))
-    )
-    .map((load) => load.isShared && load.running >= load.cap ? { ...load, isAtCap: true } : load)
+    .map(totalLoadOf)
     .sort((a, b) => b.waiting - a.waiting || b.running - a.running)
     .slice(0, MAX_LISTED_KEYS);
+}
+
+/** Adds up what several workers report about one key. */
+function totalLoadOf(loads: readonly KeyLoad[]): KeyLoad {
+  const total = loads.reduce((sum, load) => ({
+    // If the key is at its cap in any worker, that worker's report supplies the other fields.
+    ...(sum.isAtCap ? sum : load),
+    running: sum.running + load.running,
+    waiting: sum.waiting + load.waiting,
+  }));
+  // The workers together may fill a shared cap, although none of them reports it as full.
+  const fillsSharedCap = total.isShared && total.running >= total.cap;
+  return fillsSharedCap ? { ...total, isAtCap: true } : total;
 }
 
 /** Flattens worker reports into one entry per process and queue. */

@@ -34,10 +34,9 @@ export function detectLimit({ counts, work }: Facts, state: QueueState): QueueSt
   ].filter(Boolean);
   if (sentences.length === 0) return undefined;
   const running = sum(live.map(({ runningCount }) => runningCount));
+  const heldVerb = held === 1 ? "has" : "have";
   const heldClause = held > 0
-    ? `, and ${pluralize(held, "message")} in flight that ${
-      held === 1 ? "has" : "have"
-    } not started`
+    ? `, and ${pluralize(held, "message")} in flight that ${heldVerb} not started`
     : "";
   sentences.push(
     `${pluralize(live.length, "worker")}, ${pluralize(running, "running handler")}${heldClause}.`,
@@ -51,9 +50,8 @@ export function detectKeyBacklog(
   state: QueueState,
 ): QueueStatus | undefined {
   const blocked = work?.workers.filter(({ waits, paused }) => waits?.keyBacklog && !paused) ?? [];
-  if (blocked.length === 0 || (counts.ready === 0 && !counts.unknown?.includes("ready"))) {
-    return undefined;
-  }
+  const isKnownToHaveNoneReady = counts.ready === 0 && !counts.unknown?.includes("ready");
+  if (blocked.length === 0 || isKnownToHaveNoneReady) return undefined;
   const { reason, cure } = blocked[0]!.waits!.keyBacklog!;
   return {
     state,
@@ -67,12 +65,14 @@ export function detectKeyBacklog(
 function describeKeyCaps(live: readonly FoundWorker[]): string | undefined {
   const capped = busiestKeys(live).filter(({ isAtCap }) => isAtCap);
   const hasFreeSlot = live.some(({ runningCount, concurrency }) => runningCount < concurrency);
-  // Under `fair`, a capped key's backlog is in the companion, and the worker may hold none of it.
-  // But a key with a single message is always at a cap of 1, and delays nothing. And
-  // without a free slot, the messages outside the workers would wait under any cap.
-  const [first, ...others] = capped.filter(({ waiting, cap }) =>
-    waiting > 0 || (cap > 1 && hasFreeSlot)
-  );
+  const [first, ...others] = capped.filter(({ waiting, cap }) => {
+    if (waiting > 0) return true;
+    // Under `fair`, a key's backlog is in the companion, so a cap may delay messages although none
+    // waits in a worker. There are two cases in which being at the cap is no sign of that:
+    // - A cap of 1 is reached by any key with a single message.
+    // - Without a free slot, the messages outside the workers would wait under any cap.
+    return cap > 1 && hasFreeSlot;
+  });
   if (first === undefined) return undefined;
   const subject = others.length === 0 ? "One key is at its cap" : "Several keys are at their cap";
   const option = first.isShared ? "concurrency.shared.perKey" : "concurrency.perKey";
@@ -86,6 +86,7 @@ function describeFullCap(live: readonly FoundWorker[]): string | undefined {
     "('concurrency.shared.max').";
 }
 
+/** Returns true if the limit refuses single messages, because of their key or their cost. */
 function isRefusal({ hasKey, cost }: ReachedLimit): boolean {
   return hasKey || cost !== undefined;
 }

@@ -196,9 +196,7 @@ export class PermitWaits {
     for (const active of this.#admitted) {
       const { batchRoute, key } = active.placement;
       if (!mayStart || this.#mustGiveUpPermits(active)) this.#takeBack(active);
-      else if (batchRoute && (holder.idle(key!) < 0 || holder.isWantedAhead?.(key!))) {
-        this.#backlog.closeBatches();
-      }
+      else if (batchRoute && this.#isKeyNeededElsewhere(key!)) this.#backlog.closeBatches();
     }
     const demand = new Map<CapKey, number>();
     if (mayStart) this.#admitWaiting(demand);
@@ -222,11 +220,16 @@ export class PermitWaits {
   #mustGiveUpPermits(active: ActiveDelivery): boolean {
     const { placement, permits } = active;
     const holder = this.holder!;
-    if (isSingle(active)) return holder.idle(placement.key!) < 0;
+    if (isSingle(active)) return this.#isKeyNeededElsewhere(placement.key!);
     // Gathering a batch or isolating a suspect can take longer than the worker's turn. If they lost
     // their permits then, they would start over in every turn, and never run.
     return Boolean(permits?.key && !holder.isRenewed(placement.key!)) ||
       Boolean(permits?.total && !holder.isRenewed(null));
+  }
+
+  /** Another worker needs the key's permit, or a queue whose turn in `priority` comes first. */
+  #isKeyNeededElsewhere(key: string): boolean {
+    return this.holder!.idle(key) < 0 || this.holder!.isWantedAhead?.(key) === true;
   }
 
   #takeBack(active: ActiveDelivery): void {

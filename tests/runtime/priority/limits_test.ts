@@ -98,6 +98,20 @@ for (const shared of [false, true]) {
     }));
 }
 
+test("weighted queues that have a key in common use their whole rate", () =>
+  withFleet(async (fleet) => {
+    await fleet.publish(120, (n) => ({ key: n < 60 ? "both" : "paying", ms: 100 }), "paid");
+    await fleet.publish(120, (n) => ({ key: n < 60 ? "both" : "trying", ms: 100 }), "free");
+    const concurrency = { max: 5, perKey: 1, key };
+    const rateLimit = { max: 5, perMs: 1_000 };
+    start(fleet, { priority: { paid: 3, free: 1 }, concurrency, rateLimit });
+    await fleet.clock.advance(29_990);
+
+    // In these 30 seconds the limit has 150 starts.
+    assert.ok(fleet.runs.length >= 140, `${fleet.runs.length} starts`);
+    assert.equal(keyPeakOf(fleet.runs), 1);
+  }));
+
 test("a key's paid messages pass its free backlog, and keep the key until they are done", () =>
   withFleet(async (fleet) => {
     await fleet.publish(20, () => ({ key: "one", ms: 100 }), "free");

@@ -212,6 +212,12 @@ const SCRIPTED_EDITS = [
     sent: `{"b":[${LONG}]}`,
   },
   {
+    what: "restores the digits of a moved number that has an exponent but no point",
+    stored: '{"a":9007199254740993e-5}',
+    change: ({ a }: Record<string, unknown>) => ({ b: a }),
+    sent: '{"b":9007199254740993e-5}',
+  },
+  {
     what: "gives a new number no digits of an equal one that stayed",
     stored: '{"a":0.10000000000000000555}',
     change: (data: object) => ({ ...data, b: 0.1 }),

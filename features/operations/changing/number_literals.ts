@@ -44,8 +44,8 @@ export function withExactValues(parsed: unknown, source: unknown): unknown {
  */
 export function findMovedNumbers(oldText: string, value: unknown): MovedNumbers {
   const moved = new Map<number, unknown>();
-  // This quick test saves parsing. It looks for 16 digits and a decimal point, or a longer number.
-  if (!/[\d.]{17}/.test(oldText)) return moved;
+  // This quick test saves parsing. A long number has at least 16 digits.
+  if (!/[\d.]{16}/.test(oldText)) return moved;
   // Null marks a number to which different literals are rounded.
   const literalByNumber = new Map<number, string | null>();
   const visit = (old: unknown, current: unknown): void => {

@@ -15,7 +15,7 @@ import { JOB_ROW_QUEUE } from "../../internal/util/job_row_queue.ts";
 import { withTimeout } from "../../internal/util/timeouts.ts";
 import type { Outbox } from "../../outbox/mod.ts";
 import { eraseReplacedParts } from "./erasing.ts";
-import { type JobRow, jobRowIn, wouldStart } from "./outbox_rows.ts";
+import { isSpent, type JobRow, jobRowIn, wouldStart } from "./outbox_rows.ts";
 import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
 import type { Edit, Records, VersionedRecord } from "./record_store.ts";
 import type { JobStatus } from "./types.ts";
@@ -89,6 +89,9 @@ export class CommittedJobs {
    */
   async spend(id: string, rows: readonly JobRow[]): Promise<boolean> {
     const records = this.#records;
+    const job = await records.read(id);
+    // An edit sees no expired record, and would replace the one that still stops a cancelled message.
+    if (job.expiredCancel && rows.every((row) => isSpent(row, job))) return false;
     let cancelledRow: JobRow | undefined;
     let replaced: JobRecord | undefined;
     const edit: Edit = (record) => {
@@ -105,7 +108,7 @@ export class CommittedJobs {
       // Without a record, every row would start a job, so `cancelledRow` is set in that case too.
       return { record: { ...cancelledRecordOf(cancelledRow!, nowMs), spentRows } };
     };
-    await records.change(id, edit);
+    await records.change(id, edit, job);
     await eraseReplacedParts(records, replaced);
     return cancelledRow !== undefined;
   }

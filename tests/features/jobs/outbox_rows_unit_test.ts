@@ -272,6 +272,23 @@ testOutbox(
   },
 );
 
+testOutbox(
+  "a second cancel finds nothing to stop, even after the record has expired",
+  async (fixture) => {
+    await fixture.jobs.publish(JOB, {}, { messageId: ID });
+    await fixture.commit();
+    assert.equal(await fixture.jobs.cancel(ID), true);
+    await fixture.clock.advance(8 * 24 * HOUR);
+
+    assert.equal(await fixture.jobs.cancel(ID), false);
+    let runs = 0;
+    fixture.jobs.handle(JOB, () => void runs++);
+    await fixture.relay.drain();
+    await work(fixture);
+    assert.equal(runs, 0);
+  },
+);
+
 testOutbox("a transaction that is undefined is refused", async ({ jobs, records }) => {
   await assert.rejects(jobs.publish(JOB, {}, { transaction: undefined }), {
     code: "invalid_option",

@@ -20,7 +20,7 @@ const MAX_CONCURRENT_OPENS = 32;
 const LOCKED_RESULT = {
   name: DecryptError.bqName,
   message: "The result is encrypted, and this client cannot decrypt it. Add gdpr() with the " +
-    "key of the job's worker, and a cipher that finds the key from the ciphertext alone",
+    "key of the job's worker. With several keys, the ciphertext must name its own",
 } as const;
 
 export function hasLockedResult({ error }: JobStatus): boolean {

@@ -125,7 +125,7 @@ export function unknownJobError(id: string): BabelQueueError {
     "unknown_job",
     `Cannot follow job '${id}': it has no record. Either the record has expired, or the message ` +
       "was not published as a job. Such a message gets a record only when it first runs; to " +
-      'wait for that run, pass ifUnknown: "wait". To see a job that was published in a ' +
-      "transaction, give Jobs the option 'outbox'",
+      'wait for that run, pass ifUnknown: "wait". A job that was published in a ' +
+      "transaction is also unknown if it was rolled back or erased, or if Jobs lacks the option 'outbox'",
   );
 }

@@ -67,6 +67,7 @@ export function addErase(program: CommandUnknownOpts, session: Session): void {
         plan: explainMissingCompanion(session, plan),
         where,
         queues,
+        hasOutbox: outbox !== undefined,
         dryRun: dryRun ?? false,
         asks: !yes && !dryRun,
       };

@@ -28,6 +28,7 @@ export interface ErasureProposal {
   readonly where: string;
   /** The queues that the command line or the config names. Undefined means all queues. */
   readonly queues: readonly string[] | undefined;
+  readonly hasOutbox: boolean;
   readonly dryRun: boolean;
   /** True if the user is asked to confirm the plan. */
   readonly asks: boolean;
@@ -130,11 +131,15 @@ function erasureJson(
   };
 }
 
-function verdictText({ queues }: ErasureProposal, report: ErasureReport): string {
+function verdictText({ queues, hasOutbox }: ErasureProposal, report: ErasureReport): string {
   if (chooseExitCode(report) !== EXIT.done) return "The erasure is incomplete.";
   const scope = queues ? ` for ${quotedList(queues)}` : "";
   const exception = report.completeAtMs === null ? "" : ", apart from finished jobs";
-  return `Nothing is left${scope}${exception}.`;
+  // The command cannot know whether the application has an outbox.
+  return hasOutbox
+    ? `Nothing is left${scope}${exception}.`
+    : `Nothing is left${scope} outside an outbox${exception}. If you use one, set 'outbox' in ` +
+      "bq.config.ts and erase again.";
 }
 
 function expiryText(completeAtMs: number): string {

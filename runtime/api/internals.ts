@@ -106,6 +106,12 @@ export interface ClientInternals {
    * @internal
    */
   startJobRows?: JobRowStarter;
+  /**
+   * True if an `Outbox` writes for this client, so that an erasure knows of its rows.
+   *
+   * @internal
+   */
+  hasOutbox?: boolean;
   /** Returns the plugins that `use` has added, in order. */
   plugins(): readonly Plugin[];
   /** Returns the queues named by the message definitions that have handlers. */

@@ -18,6 +18,7 @@ import { test } from "../fixtures/harness.ts";
 import { assertExitCode, valuesIn } from "./command.ts";
 import { ORDER, Shop } from "./shop.ts";
 
+const OUTBOX_HINT = "If you use one, set 'outbox' in bq.config.ts and erase again.\n";
 const ERASE = "erase --where data.customer:4711";
 const TERMINAL = { columns: 120, env: { TERM: "dumb" } };
 
@@ -70,7 +71,7 @@ test("erase shows its plan, and erases only after a yes", async () => {
   await shop.assertCustomers([4711, 47110]);
 
   const { stdout } = assertExitCode(await shop.bq(ERASE, { ...TERMINAL, stdin: "y\n" }));
-  assert.equal(stdout, "Erased 2 items. Nothing is left.\n");
+  assert.equal(stdout, "Erased 2 items. Nothing is left outside an outbox. " + OUTBOX_HINT);
   await shop.assertCustomers([47110]);
 });
 
@@ -111,7 +112,7 @@ for (const flag of ["--yes", "--dry-run"]) {
 test("erase exits with 0 for a customer who has no data", async () => {
   const shop = await ShopWithCustomers.create();
   const { stdout } = assertExitCode(await shop.bq("erase --where data.customer:9 --yes"));
-  assert.equal(stdout, "Erased 0 items. Nothing is left.\n");
+  assert.equal(stdout, "Erased 0 items. Nothing is left outside an outbox. " + OUTBOX_HINT);
 });
 
 test("erase prints when the last finished job expires, in words and as JSON", async () => {
@@ -128,7 +129,7 @@ test("erase prints when the last finished job expires, in words and as JSON", as
   const [report] = valuesIn(assertExitCode(await shop.bq(`${ERASE} --yes --json`)));
   assert.equal(report.completeAtMs, finishedAtMs + keepMs);
   const { stdout } = assertExitCode(await shop.bq(`${ERASE} --yes`));
-  assert.match(stdout, /Nothing is left, apart from finished jobs\./);
+  assert.match(stdout, /Nothing is left outside an outbox, apart from finished jobs\./);
   const expiry = new Date(report.completeAtMs).toISOString().replace(/\.\d+/, "");
   assert.ok(stdout.includes(`expires at ${expiry}`), stdout);
 });
@@ -150,7 +151,10 @@ test("erase exits with 0 without a companion if the config has 'companion: false
 test("erase keeps to the config's queues, and says so", async () => {
   const shop = await ShopWithCustomers.create({ queues: ["mail"] });
   const { stdout } = await shop.bq(`${ERASE} --yes`);
-  assert.equal(stdout, "Erased 0 items. Nothing is left for 'mail'.\n");
+  assert.equal(
+    stdout,
+    "Erased 0 items. Nothing is left for 'mail' outside an outbox. " + OUTBOX_HINT,
+  );
   await shop.assertCustomers([4711, 47110]);
 });
 

@@ -24,7 +24,16 @@ export const UNSEARCHABLE_OUTBOX: ErasureGap = {
   queue: null,
   reason: "hidden",
   text: "a custom store cannot be searched",
-  nextStep: "Delete the customer's rows yourself, and then erase again without the outbox.",
+  nextStep:
+    "Delete the customer's rows yourself, and then erase again with a client that has no outbox.",
+};
+
+export const OMITTED_OUTBOX: ErasureGap = {
+  place: "the outbox",
+  queue: null,
+  reason: "hidden",
+  text: "this client has an outbox, but its store was not given",
+  nextStep: "Erase again with the option 'outbox'.",
 };
 
 export function queueGap(

@@ -10,7 +10,7 @@ import type { Records } from "../../../jobs/record_store.ts";
 import type { ErasureGap } from "../../model/erasure.ts";
 import { workersIn } from "../../reading/workers.ts";
 import { Counts, type Erasure } from "./context.ts";
-import { jobGap, limitGaps, NO_COMPANION, UNSEARCHABLE_OUTBOX } from "./gaps.ts";
+import { jobGap, limitGaps, NO_COMPANION, OMITTED_OUTBOX, UNSEARCHABLE_OUTBOX } from "./gaps.ts";
 import { type Job, JobTrees, type Tree } from "./job_trees.ts";
 import { leftMessageGaps } from "./left_messages.ts";
 import { MessageSearch, type Sighting } from "./message_search.ts";
@@ -62,6 +62,7 @@ export async function survey(erasure: Erasure): Promise<Survey> {
     gaps: [
       ...fieldChecks.gaps(),
       ...outbox && !outbox.allRows ? [UNSEARCHABLE_OUTBOX] : [],
+      ...!outbox && erasure.bq.internals.hasOutbox ? [OMITTED_OUTBOX] : [],
       ...leftMessageGaps(erasure.bq, left),
       ...found.gaps,
     ],

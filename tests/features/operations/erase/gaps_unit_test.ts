@@ -240,3 +240,15 @@ testErasure("planDropTimers with 'refs' drops those timers, and not their parent
   assert.equal((await plan.apply()).done, 1);
   assert.deepEqual((await list()).map(({ data }) => data!["name"]).sort(), ["other", "parent"]);
 });
+
+testErasure(
+  "an outbox that the client has, but the erasure lacks, is a gap",
+  async ({ bq, erase }) => {
+    const store = new InMemoryOutboxStore();
+    await new Outbox(bq, store).publish({}, MAIL, { customer: 4711 });
+
+    assert.deepEqual((await erase()).gaps.map(({ place }) => place), ["the outbox"]);
+    assert.deepEqual((await erase({ outbox: store })).gaps, []);
+    assert.equal(store.pendingCount(), 0);
+  },
+);

@@ -9,7 +9,6 @@
  */
 
 import { BabelQueueError } from "../../../core/errors.ts";
-import { asError } from "../../../core/thrown.ts";
 import { abortSignal, checkOptions, flag, text } from "../../../internal/util/option_checks.ts";
 import type { OutboxWriterStore } from "../../../outbox/mod.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
@@ -18,20 +17,14 @@ import { findInPieces } from "../../companion/store/find_pieces.ts";
 import { readWorkerRows } from "../../companion/workers/reports.ts";
 import { cancelJob as cancel } from "../../jobs/cancelling.ts";
 import { endedWithoutFailureFlagsOf, Groups, partIdsIn } from "../../jobs/groups.ts";
-import {
-  decodeRecord,
-  DEFAULT_KEEP_MS,
-  isFinal,
-  type JobRecord,
-  MAX_ID_LENGTH,
-  recordIdOf,
-} from "../../jobs/record_format.ts";
-import { Records, type StoredEntry } from "../../jobs/record_store.ts";
+import { DEFAULT_KEEP_MS, isFinal, type JobRecord } from "../../jobs/record_format.ts";
+import { Records } from "../../jobs/record_store.ts";
 import { Sealed } from "../../jobs/sealed.ts";
 import { createUrnMatcher } from "../filter/term.ts";
 import { requireClient } from "../model/client_of.ts";
 import type { TraceOptions } from "../reading/find.ts";
 import { type FoundJob, foundJobOf, hideIfSealed, isInQueues } from "../model/job_records.ts";
+import { fetchPage, readRecords } from "../reading/job_reads.ts";
 import { earliestRunningExpiry, END_MS, JobScan } from "../reading/job_scan.ts";
 import { dueTimesOf, waitsSince } from "../reading/job_times.ts";
 import { findWaitingRow, outboxStore, type WaitingRow } from "../reading/outbox_jobs.ts";
@@ -418,48 +411,6 @@ export async function readReportedRuns(
       running.map(({ messageId, sinceMs }) => [messageId, { worker, queue, sinceMs }] as const)
     ),
   );
-}
-
-/** Yields the unexpired records of these ids. It reads in pages, as job results can be large. */
-export async function* readRecords(
-  records: Records,
-  jobIds: readonly string[],
-  signal?: AbortSignal,
-): AsyncGenerator<RecordEntry> {
-  const ids = jobIds.filter((id) => id !== "" && id.length <= MAX_ID_LENGTH);
-  const pieces = findInPieces(
-    ids,
-    (page, maxBytes) => untilAborted(fetchPage(records, page, maxBytes), signal),
-  );
-  for await (const { start, entries } of pieces) {
-    for (const [index, stored] of entries.entries()) {
-      const record = stored && decodeRecord(stored.data);
-      if (record && record.expiresAtMs > records.now()) yield [ids[start + index]!, record];
-    }
-  }
-}
-
-/**
- * Fetches the stored records of these jobs. Credentials created only for searching timers may be
- * refused `find`, so its error is caught inside the call, where it does not count as an outage.
- */
-async function fetchPage(
-  records: Records,
-  ids: readonly string[],
-  maxBytes: number,
-): Promise<readonly (StoredEntry | undefined)[]> {
-  const { link } = records;
-  const keys = ids.map((id) => recordIdOf(link.names.jobs, id));
-  const result = await records.call<Awaited<ReturnType<typeof fetchPage>> | Error>(
-    "read jobs",
-    (store, signal) => store.find(keys, signal, maxBytes).catch(asError),
-  );
-  if (!(result instanceof Error)) return result;
-  // Distinguish an outage from a refusal: if the store is down, listing the workers throws too.
-  await readWorkerRows(link, records.now());
-  throw new BabelQueueError("unsupported", `Cannot read jobs: ${result.message}`, {
-    cause: result,
-  });
 }
 
 /**

@@ -18,7 +18,7 @@ import type { Records } from "../../jobs/record_store.ts";
 import { isOrphan } from "../../jobs/retrying.ts";
 import { isOwnedBy } from "../../jobs/split_messages.ts";
 import { isInQueues } from "../model/job_records.ts";
-import { readRecords } from "./jobs.ts";
+import { readRecords } from "../reading/job_reads.ts";
 import type { Letter, Letters } from "./retry_letters.ts";
 
 /** A dead letter that the plan takes, with the queue on which its job will run again. */

@@ -32,7 +32,7 @@ import { assertMayBrowse, type Look, LOOK_CHECKS } from "../reading/look.ts";
 import { queueList } from "../reading/queues.ts";
 import { isDeadLetterQueue } from "../reading/backlog.ts";
 import { searchJobs } from "./job_search.ts";
-import { readRecords } from "./jobs.ts";
+import { readRecords } from "../reading/job_reads.ts";
 import { RetryChoice } from "./retry_choice.ts";
 import { type Letter, Letters } from "./retry_letters.ts";
 import { parentWarnings } from "./retry_warnings.ts";

@@ -28,7 +28,7 @@ import { PeekedDelivery, removesInPlace, Source } from "../../redrive/source.ts"
 import { digest } from "../model/message.ts";
 import type { Advance } from "../model/plan.ts";
 import type { Look } from "../reading/look.ts";
-import { readRecords } from "./jobs.ts";
+import { readRecords } from "../reading/job_reads.ts";
 import { passesOver } from "./passes.ts";
 import { inStages, type Retry } from "./retry_choice.ts";
 

@@ -14,7 +14,7 @@ import { decodeTimer } from "../../companion/timers/timer.ts";
 import { isPartOf } from "../../jobs/groups.ts";
 import { isFinal, type JobRecord } from "../../jobs/record_format.ts";
 import type { Records } from "../../jobs/record_store.ts";
-import { readRecords } from "./jobs.ts";
+import { readRecords } from "../reading/job_reads.ts";
 
 /** A job that waits, directly or through other parents, for a job that is about to end. */
 export interface WaitingAncestor {

@@ -12,7 +12,7 @@ import type { StoredTimer, TimerSwap } from "@bq/core/companion";
 import assert from "node:assert/strict";
 import { linkOf } from "../../../features/companion/admin.ts";
 import { Records } from "../../../features/jobs/record_store.ts";
-import { readRecords } from "../../../features/operations/changing/jobs.ts";
+import { readRecords } from "../../../features/operations/reading/job_reads.ts";
 import { findJobsById } from "../../../features/operations/model/job_records.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type Fixture, HOUR, JOB, withJobs } from "./fixture.ts";

@@ -10,7 +10,7 @@ import { isPartOf, partIdsOf } from "../../../jobs/groups.ts";
 import { isFinal, type JobRecord } from "../../../jobs/record_format.ts";
 import type { Records } from "../../../jobs/record_store.ts";
 import { hasOtherUrn, isForeignTo } from "../../../jobs/split_messages.ts";
-import { readRecords } from "../jobs.ts";
+import { readRecords } from "../../reading/job_reads.ts";
 import type { Erasure } from "./context.ts";
 import type { JobClue } from "./message_search.ts";
 import { hasHandlerData } from "./record_scan.ts";

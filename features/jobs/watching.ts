@@ -126,6 +126,7 @@ export function unknownJobError(id: string): BabelQueueError {
     `Cannot follow job '${id}': it has no record. Either the record has expired, or the message ` +
       "was not published as a job. Such a message gets a record only when it first runs; to " +
       'wait for that run, pass ifUnknown: "wait". A job that was published in a ' +
-      "transaction is also unknown if it was rolled back or erased, or if Jobs lacks the option 'outbox'",
+      "transaction is also unknown if it was rolled back or erased, or if Jobs lacks the " +
+      "option 'outbox'",
   );
 }

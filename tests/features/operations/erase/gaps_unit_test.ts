@@ -241,14 +241,13 @@ testErasure("planDropTimers with 'refs' drops those timers, and not their parent
   assert.deepEqual((await list()).map(({ data }) => data!["name"]).sort(), ["other", "parent"]);
 });
 
-testErasure(
-  "an outbox that the client has, but the erasure lacks, is a gap",
-  async ({ bq, erase }) => {
-    const store = new InMemoryOutboxStore();
-    await new Outbox(bq, store).publish({}, MAIL, { customer: 4711 });
+testErasure("an outbox that the client has, but the erasure lacks, is a gap", async ({ bq }) => {
+  const store = new InMemoryOutboxStore();
+  await new Outbox(bq, store).publish({}, MAIL, { customer: 4711 });
 
-    assert.deepEqual((await erase()).gaps.map(({ place }) => place), ["the outbox"]);
-    assert.deepEqual((await erase({ outbox: store })).gaps, []);
-    assert.equal(store.pendingCount(), 0);
-  },
-);
+  const partial = await (await planErase(bq, { where: WHERE })).apply();
+  assert.deepEqual(partial.gaps.map(({ place }) => place), ["the outbox"]);
+  const whole = await (await planErase(bq, { where: WHERE, outbox: store })).apply();
+  assert.deepEqual(whole.gaps, []);
+  assert.equal(store.pendingCount(), 0);
+});

@@ -74,6 +74,11 @@ export const PASSAGES: readonly Passage[] = [
     ],
   },
   {
+    path: "docs/stability.md",
+    pattern: /before 1\.0 and on no registry/,
+    paragraphs: ["before 1.0"],
+  },
+  {
     path: "docs/getting-started/tutorial.md",
     pattern: /The packages are not published yet[^]*?^npm install .*\n```$/m,
     paragraphs: [

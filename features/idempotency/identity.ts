@@ -117,7 +117,7 @@ export function assertSameConsumer(
   if (gap !== undefined) {
     const finding = gap === "missing"
       ? "'undefined' or '[object …]', and another message"
-      : "'null', 'NaN' or 'Invalid Date', and another payload";
+      : "a word such as 'undefined', 'null', 'NaN' or 'Invalid Date', and another payload";
     // The key is not quoted, because it may hold personal data.
     throw new NonRetriableError(
       `Cannot deduplicate message '${ctx.messageId}': its idempotency key contains ${finding} ` +

@@ -4,7 +4,7 @@
  * what such a key counts for.
  *
  * The same words can be part of a sentence in the payload, such as an error's message. They then
- * say nothing about the template, and the key is complete. A string without spaces is not excused,
+ * say nothing about the template, so no part is missing. A string without spaces is not excused,
  * because the publisher may have built `order:undefined` by the same mistake.
  *
  * @module
@@ -25,7 +25,9 @@ export type Gap = "missing" | "empty";
 /** Returns undefined for a complete key. A missing part takes precedence over an empty one. */
 export function findGap(key: string, data: unknown): Gap | undefined {
   if (shows(MISSING_PART, key, data)) return "missing";
-  return shows(EMPTY_PART, key, data) ? "empty" : undefined;
+  // The publisher may have built the sentence by that mistake, as in "Invoice undefined". So the
+  // key is treated like one with an empty part, which skips only an equal payload.
+  return MISSING_PART.test(key) || shows(EMPTY_PART, key, data) ? "empty" : undefined;
 }
 
 function shows(part: RegExp, key: string, data: unknown): boolean {

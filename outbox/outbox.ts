@@ -80,7 +80,7 @@ export class Outbox {
     }
     this.#bq = bq;
     this.#store = store;
-    bq.internals.hasOutbox = true;
+    bq.internals.uses.outbox = true;
   }
 
   /**

@@ -153,6 +153,7 @@ export class OutboxRelay {
     }
     this.#timer = new SharedTimer(clock);
     this.#untimedStore = leasingStore;
+    bq.internals.uses.outbox = true;
     this.#store = this.#createTimedStore();
     this.#batchPublisher = new BatchPublisher(
       bq.internals,

@@ -16,6 +16,7 @@ import { Deadlines } from "../internal/util/deadlines.ts";
 import type { Transport } from "../transports/kit/transport.ts";
 import { type BabelQueueEvent, EventHub } from "./api/events.ts";
 import { obstacleToFairness } from "./api/flow_options.ts";
+import type { ClientInternals } from "./api/internals.ts";
 import type { ResolvedOptions } from "./api/options.ts";
 import { Router } from "./api/router.ts";
 import type { ScheduleTarget } from "./api/summary.ts";
@@ -41,6 +42,7 @@ export interface ClientParts extends InspectionDeps {
   readonly companion: CompanionSlot | undefined;
   /** The schedules that this client has declared, by name. */
   readonly schedules: Map<string, ScheduleTarget>;
+  readonly uses: ClientInternals["uses"];
   /** Delivers an event to the hub. */
   readonly emit: (event: BabelQueueEvent) => void;
   /** Returns the topic or address that feeds a queue, if it has one. */
@@ -56,12 +58,14 @@ export function createClientParts(transport: Transport, options: ResolvedOptions
   const router = new Router(options.retry.baseMs);
   const deadlines = new Deadlines(clock);
   const connection = new Connection(transport, clock, random, hub);
+  const uses = { outbox: false };
   const companion = options.companion
     ? companionSlot(options.companion, {
       transport,
       clock,
       closing: connection.closing,
       storesCauses: options.deadLetterStack,
+      uses,
       emit,
       connect: (signal) => connection.ready(signal),
     })
@@ -99,5 +103,16 @@ export function createClientParts(transport: Transport, options: ResolvedOptions
     runner,
   }, transportName);
   const schedules = new Map<string, ScheduleTarget>();
-  return { ...shared, options, deadlines, publisher, runner, pool, schedules, emit, sourceOf };
+  return {
+    ...shared,
+    options,
+    deadlines,
+    publisher,
+    runner,
+    pool,
+    schedules,
+    uses,
+    emit,
+    sourceOf,
+  };
 }

@@ -107,11 +107,11 @@ export interface ClientInternals {
    */
   startJobRows?: JobRowStarter;
   /**
-   * True if an `Outbox` writes for this client, so that an erasure knows of its rows.
+   * An `Outbox` or its relay sets `outbox`, so that an erasure knows that there are rows to search.
    *
    * @internal
    */
-  hasOutbox?: boolean;
+  readonly uses: { outbox: boolean };
   /** Returns the plugins that `use` has added, in order. */
   plugins(): readonly Plugin[];
   /** Returns the queues named by the message definitions that have handlers. */

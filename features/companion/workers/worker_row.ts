@@ -181,6 +181,12 @@ export interface WorkerRow {
   readonly sinceMs: number;
   /** When this row was written, in Unix milliseconds. */
   readonly seenAtMs: number;
+  /**
+   * True if the client has an outbox or a relay, so that an erasure must search it.
+   *
+   * @internal
+   */
+  readonly hasOutbox?: true;
   /** The queues that the client consumes. */
   readonly queues: readonly WorkerQueue[];
 }

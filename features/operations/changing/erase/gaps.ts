@@ -5,6 +5,7 @@
  */
 
 import type { ErasureGap } from "../../model/erasure.ts";
+import type { Job } from "./job_trees.ts";
 
 type Reason = ErasureGap["reason"];
 
@@ -24,16 +25,15 @@ export const UNSEARCHABLE_OUTBOX: ErasureGap = {
   queue: null,
   reason: "hidden",
   text: "a custom store cannot be searched",
-  nextStep:
-    "Delete the customer's rows yourself, and then erase again with a client that has no outbox.",
+  nextStep: "Delete the customer's rows yourself.",
 };
 
 export const OMITTED_OUTBOX: ErasureGap = {
   place: "the outbox",
   queue: null,
   reason: "hidden",
-  text: "this client has an outbox, but its store was not given",
-  nextStep: "Erase again with the option 'outbox'.",
+  text: "the application uses one, but its store was not given",
+  nextStep: "Erase again with its store as 'outbox', in bq.config.ts or in planErase's options.",
 };
 
 export function queueGap(
@@ -46,7 +46,7 @@ export function queueGap(
 }
 
 export function jobGap(
-  { id, queue }: { readonly id: string; readonly queue: string | null },
+  { id, traits: { queue } }: Job,
   reason: Reason,
   text: string,
   nextStep: string,

@@ -14,11 +14,11 @@ import { readRecords } from "../../reading/job_reads.ts";
 import type { Erasure } from "./context.ts";
 import type { JobClue } from "./message_search.ts";
 import { hasHandlerData } from "./record_scan.ts";
+import { SharedValues } from "./shared_values.ts";
 
-export interface Job extends Pick<JobRecord, "state" | "updatedAtMs" | "parentId"> {
-  readonly id: string;
+/** What many jobs have in common. They share one such object, to save memory. */
+interface JobTraits extends Pick<JobRecord, "state"> {
   readonly queue: string | null;
-  readonly group: { readonly seed: string; readonly total: number } | undefined;
   readonly isTagged: boolean;
   /** True if the job could still run, or its record has a handler's data. */
   readonly needsErasing: boolean;
@@ -26,11 +26,21 @@ export interface Job extends Pick<JobRecord, "state" | "updatedAtMs" | "parentId
   readonly awaitsDrop: boolean;
 }
 
-export interface Tree {
-  readonly top: Job;
+export interface Job extends Pick<JobRecord, "updatedAtMs"> {
+  readonly id: string;
+  readonly traits: JobTraits;
+}
+
+/** The topmost job, with its parts. */
+export interface Tree extends Job {
   readonly parts: readonly Job[];
-  /** The parent of `top`, if it is not the customer's and may still read the result of `top`. */
+  /** The job's parent, if it is not the customer's and may still read the job's result. */
   readonly neededBy: string | undefined;
+}
+
+/** A job with the links that are only needed to build its tree. */
+interface LinkedJob extends Job, Pick<JobRecord, "parentId"> {
+  readonly group: { readonly seed: string; readonly total: number } | undefined;
 }
 
 type RecordFilter = (id: string, record: JobRecord) => boolean;
@@ -44,6 +54,7 @@ export class JobTrees {
   readonly #erasure: Erasure;
   readonly #records: Records;
   readonly #treesByJobId: Map<string, Tree> = new Map();
+  readonly #traits: SharedValues<JobTraits> = new SharedValues();
 
   constructor(erasure: Erasure, records: Records) {
     this.#erasure = erasure;
@@ -60,7 +71,7 @@ export class JobTrees {
 
   list(): Tree[] {
     const trees: Tree[] = [];
-    for (const [id, tree] of this.#treesByJobId) if (id === tree.top.id) trees.push(tree);
+    for (const [id, tree] of this.#treesByJobId) if (id === tree.id) trees.push(tree);
     return trees;
   }
 
@@ -96,14 +107,16 @@ export class JobTrees {
       for (const { id } of members) {
         for (const part of partsByParent.get(id) ?? []) members.push(part);
       }
+      const parts = members.length > 1 ? members.slice(1).map(withoutLinks) : NO_PARTS;
       const neededBy = neededIds.has(top.id) ? top.parentId : undefined;
-      const tree = { top, parts: members.length > 1 ? members.slice(1) : NO_PARTS, neededBy };
+      const { id, updatedAtMs, traits } = top;
+      const tree = { id, updatedAtMs, traits, parts, neededBy };
       for (const { id } of members) this.#treesByJobId.set(id, tree);
     }
   }
 
-  async #readDescendants(jobs: ReadonlyMap<string, Job>): Promise<Map<string, Job[]>> {
-    const partsByParent = new Map<string, Job[]>();
+  async #readDescendants(jobs: ReadonlyMap<string, LinkedJob>): Promise<Map<string, LinkedJob[]>> {
+    const partsByParent = new Map<string, LinkedJob[]>();
     for (let level = [...jobs.values()]; level.length > 0;) {
       const parents = level.filter(({ id, group }) => group && !partsByParent.has(id));
       const parts = await this.#read(parents.flatMap(({ group }) => partIdsOf(group!)));
@@ -116,7 +129,7 @@ export class JobTrees {
   }
 
   /** Returns the ids of the jobs whose parent has yet to run, or has failed and can be retried. */
-  async #findNeeded(jobs: readonly Job[]): Promise<Set<string>> {
+  async #findNeeded(jobs: readonly LinkedJob[]): Promise<Set<string>> {
     const parts = jobs.filter(({ parentId }) => parentId !== undefined);
     const partsByParent = Map.groupBy(parts, ({ parentId }) => parentId!);
     const neededIds = new Set<string>();
@@ -135,15 +148,41 @@ export class JobTrees {
   async #read(
     ids: readonly string[],
     isWanted: RecordFilter = () => true,
-  ): Promise<Map<string, Job>> {
-    const { customer, tracker } = this.#erasure;
-    const jobs = new Map<string, Job>();
+  ): Promise<Map<string, LinkedJob>> {
+    const { tracker } = this.#erasure;
+    const jobs = new Map<string, LinkedJob>();
     for await (const [id, record] of readRecords(this.#records, ids, tracker.signal)) {
       tracker.noteExamined("the job records");
-      if (isWanted(id, record)) jobs.set(id, summarize(id, record, customer.tag));
+      if (isWanted(id, record)) jobs.set(id, this.#summarize(id, record));
     }
     return jobs;
   }
+
+  #summarize(id: string, record: JobRecord): LinkedJob {
+    const { state, updatedAtMs, parentId, queue = null, group, isDropped } = record;
+    const traits = this.#traits.share({
+      state,
+      queue,
+      isTagged: record.erasure === this.#erasure.customer.tag,
+      needsErasing: (state !== "done" && state !== "cancelled") || hasHandlerData(record),
+      awaitsDrop: state === "cancelled" && !isDropped,
+    });
+    return {
+      id,
+      updatedAtMs,
+      traits,
+      parentId,
+      group: group && { seed: group.seed, total: group.total },
+    };
+  }
+}
+
+export function jobsOf(tree: Tree): Job[] {
+  return [tree, ...tree.parts];
+}
+
+function withoutLinks({ id, updatedAtMs, traits }: LinkedJob): Job {
+  return { id, updatedAtMs, traits };
 }
 
 /** Returns false if the record may belong to an earlier or a later job with the message's id. */
@@ -156,19 +195,4 @@ function isMessageOf(record: JobRecord, clue: JobClue): boolean {
   if (message.kind === "deadLetters") return state === "failed" || state === "cancelled";
   // A job that ended before the message was created is an earlier one.
   return !isFinal(state) || updatedAtMs >= (message.createdAtMs ?? 0);
-}
-
-function summarize(id: string, record: JobRecord, tag: string): Job {
-  const { state, updatedAtMs, parentId, queue = null, group, isDropped } = record;
-  return {
-    id,
-    state,
-    updatedAtMs,
-    parentId,
-    queue,
-    group: group && { seed: group.seed, total: group.total },
-    isTagged: record.erasure === tag,
-    needsErasing: (state !== "done" && state !== "cancelled") || hasHandlerData(record),
-    awaitsDrop: state === "cancelled" && !isDropped,
-  };
 }

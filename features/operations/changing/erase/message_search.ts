@@ -29,6 +29,7 @@ import {
 } from "./broker_limits.ts";
 import type { Erasure } from "./context.ts";
 import type { Owner } from "./customer.ts";
+import { SharedValues } from "./shared_values.ts";
 
 /** What many sightings have in common. They share one such object, to save memory. */
 export interface Traits {
@@ -78,7 +79,7 @@ export class MessageSearch {
   readonly #erasure: Erasure;
   readonly #queues: readonly string[] | undefined;
   readonly #jobMessages: JobMessages | undefined;
-  readonly #traitsByText: Map<string, Traits> = new Map();
+  readonly #traits: SharedValues<Traits> = new SharedValues();
 
   constructor(
     erasure: Erasure,
@@ -195,18 +196,19 @@ export class MessageSearch {
     }
     const { kind, handle, status, isInBacklog } = locate();
     const failedAtMs = message.deadLetter?.failedAtMs ?? null;
-    const traits = this.#share({ kind, queue, urn: message.urn, status, isInBacklog, owner });
+    const traits = this.#traits.share({
+      kind,
+      queue,
+      urn: message.urn,
+      status,
+      isInBacklog,
+      owner,
+    });
     this.sightings.push({ traits, handle, id, failedAtMs });
     const mayLeadToJob = isFirstSearch && owner === "customer" && kind !== "outboxRows";
     if (!mayLeadToJob) return;
     const { createdAtMs } = message;
     const [seed, messageVersion] = [seedOf(body), versionOf(body)];
     this.jobClues.push({ traits, id, seed, messageVersion, createdAtMs });
-  }
-
-  #share(traits: Traits): Traits {
-    const text = Object.values(traits).join("\n");
-    if (!this.#traitsByText.has(text)) this.#traitsByText.set(text, traits);
-    return this.#traitsByText.get(text)!;
   }
 }

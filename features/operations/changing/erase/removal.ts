@@ -21,7 +21,7 @@ import { createRefMatcher } from "../plan_scan.ts";
 import { planDropTimers } from "../timer_writers.ts";
 import { planDrop } from "../writers.ts";
 import type { Erasure } from "./context.ts";
-import type { Job, Tree } from "./job_trees.ts";
+import { type Job, jobsOf, type Tree } from "./job_trees.ts";
 import type { Sighting } from "./message_search.ts";
 import type { Survey } from "./survey.ts";
 
@@ -66,7 +66,7 @@ export class Removal {
     const { records, customer } = this.#erasure;
     const removeTag: Edit = (record) =>
       record?.erasure === customer.tag ? { record: { ...record, erasure: undefined } } : undefined;
-    const taggedJobs = trees.flatMap(jobsOf).filter(({ isTagged }) => isTagged);
+    const taggedJobs = trees.flatMap(jobsOf).filter(({ traits }) => traits.isTagged);
     await this.#inBatches(taggedJobs, ({ id }) => records!.change(id, removeTag));
   }
 
@@ -87,12 +87,10 @@ export class Removal {
   ): Promise<Set<string>> {
     const { customer: { tag }, tracker } = this.#erasure;
     const groups = new Groups(records);
-    const messageIds = new Set(messages.map(({ id }) => id));
     const changedIds = new Set<string>();
     const eraseTree = async (tree: Tree): Promise<void> => {
-      const { top } = tree;
-      const { record } = await records.change(top.id, (record) => {
-        const needsTag = record && record.erasure !== tag && isSameJob(top, record);
+      const { record } = await records.change(tree.id, (record) => {
+        const needsTag = record && record.erasure !== tag && isSameJob(tree, record);
         return needsTag ? { record: { ...record, erasure: tag } } : undefined;
       });
       if (record?.erasure !== tag) {
@@ -100,17 +98,18 @@ export class Removal {
         for (const { id } of jobsOf(tree)) changedIds.add(id);
         return;
       }
-      await eraseJob(records, groups, top.id);
-      for (const { id, queue, needsErasing } of jobsOf(tree)) {
+      await eraseJob(records, groups, tree.id);
+      for (const { id, traits: { queue, needsErasing } } of jobsOf(tree)) {
         if (!needsErasing || this.#countedJobIds.has(id)) continue;
         this.#countedJobIds.add(id);
-        tracker.removed.add(id === top.id ? "jobs" : "parts", queue);
+        tracker.removed.add(id === tree.id ? "jobs" : "parts", queue);
       }
     };
-    const treesToErase = trees.filter((tree) =>
-      jobsOf(tree).some(({ id, needsErasing }) => needsErasing || messageIds.has(id))
+    await this.#inBatches(
+      withWorkLeft(trees, messages),
+      eraseTree,
+      ({ parts }) => 1 + parts.length,
     );
-    await this.#inBatches(treesToErase, eraseTree, ({ parts }) => 1 + parts.length);
     return changedIds;
   }
 
@@ -186,12 +185,18 @@ export class Removal {
   }
 }
 
-function jobsOf({ top, parts }: Tree): Job[] {
-  return [top, ...parts];
+/** Returns the trees that still have something to erase, or a message. */
+function withWorkLeft(trees: readonly Tree[], messages: readonly Sighting[]): Tree[] {
+  const messageIds = new Set(messages.map(({ id }) => id));
+  return trees.filter((tree) =>
+    jobsOf(tree).some(({ id, traits }) => traits.needsErasing || messageIds.has(id))
+  );
 }
 
 /** Returns false if the job may have finished since the survey, and its id been used again. */
 function isSameJob(job: Job, record: JobRecord): boolean {
-  if (isFinal(job.state)) return record.updatedAtMs === job.updatedAtMs && isFinal(record.state);
+  if (isFinal(job.traits.state)) {
+    return record.updatedAtMs === job.updatedAtMs && isFinal(record.state);
+  }
   return (record.previous?.updatedAtMs ?? -Infinity) <= job.updatedAtMs;
 }

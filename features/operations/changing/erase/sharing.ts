@@ -17,7 +17,8 @@ export interface Verdict {
   readonly gap?: ErasureGap;
 }
 
-export function judgeTree({ top, neededBy }: Tree, messages: readonly Sighting[]): Verdict {
+export function judgeTree(top: Tree, messages: readonly Sighting[]): Verdict {
+  const { neededBy, traits: { state, isTagged } } = top;
   const leave = (text: string, nextStep: string): Verdict => (
     { erasesRecords: false, messages: [], gap: jobGap(top, "shared", text, nextStep) }
   );
@@ -39,7 +40,7 @@ export function judgeTree({ top, neededBy }: Tree, messages: readonly Sighting[]
   // it is the customer's.
   const failedAfterAllOwn = (rival: Sighting): boolean =>
     own.every(({ failedAtMs }) => (rival.failedAtMs ?? 0) >= (failedAtMs ?? 0));
-  const hasLaterFailure = !own.some(isLive) && !top.isTagged && rivals.some(failedAfterAllOwn);
+  const hasLaterFailure = !own.some(isLive) && !isTagged && rivals.some(failedAfterAllOwn);
   const isRecordOfRival = liveRival !== undefined || hasLaterFailure;
   if (isRecordOfRival) {
     return {
@@ -57,9 +58,9 @@ export function judgeTree({ top, neededBy }: Tree, messages: readonly Sighting[]
       owner === "customer" || owner === "unknown" ? "ownParts" : "foreignParts",
   );
   // Cancelling the top has cancelled its parts too, so none of them loses its run.
-  if (foreignParts.length > 0 && top.state !== "cancelled") {
+  if (foreignParts.length > 0 && state !== "cancelled") {
     const text = `its part '${foreignParts[0]!.id}' belongs to another customer`;
-    const nextStep = top.state === "failed"
+    const nextStep = state === "failed"
       ? "Retry the job, or drop that part's message, and erase again."
       : eraseAfter(top.id);
     return leave(text, nextStep);

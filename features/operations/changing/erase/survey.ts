@@ -11,7 +11,7 @@ import type { ErasureGap } from "../../model/erasure.ts";
 import { workersIn } from "../../reading/workers.ts";
 import { Counts, type Erasure } from "./context.ts";
 import { jobGap, limitGaps, NO_COMPANION, OMITTED_OUTBOX, UNSEARCHABLE_OUTBOX } from "./gaps.ts";
-import { type Job, JobTrees, type Tree } from "./job_trees.ts";
+import { type Job, jobsOf, JobTrees, type Tree } from "./job_trees.ts";
 import { leftMessageGaps } from "./left_messages.ts";
 import { MessageSearch, type Sighting } from "./message_search.ts";
 import { type RecordScan, scanRecords } from "./record_scan.ts";
@@ -32,13 +32,16 @@ export interface Survey {
   readonly completeAtMs: number | null;
 }
 
-type JobFindings = Omit<Survey, "isWaiting">;
+interface JobFindings extends Omit<Survey, "isWaiting"> {
+  /** True if a job's record or a worker's row shows that the application has an outbox. */
+  readonly showsOutbox: boolean;
+}
 
 /** Finished jobs are left to expire. That is a gap only if it takes longer than this. */
 const MAX_EXPIRY_MS = 30 * 86_400_000;
 
 export async function survey(erasure: Erasure): Promise<Survey> {
-  const { fieldChecks, queues, outbox, records } = erasure;
+  const { fieldChecks, queues, records } = erasure;
   fieldChecks.startSearch();
   const search = await new MessageSearch(erasure, queues).run();
   const found = records ? await surveyJobs(erasure, records, search) : {
@@ -46,6 +49,7 @@ export async function survey(erasure: Erasure): Promise<Survey> {
     trees: [],
     orphans: [],
     hasWorkers: false,
+    showsOutbox: false,
     gaps: [...search.gaps, NO_COMPANION],
     completeAtMs: null,
   };
@@ -61,8 +65,7 @@ export async function survey(erasure: Erasure): Promise<Survey> {
       left.some(({ traits: { status, owner } }) => status === "held" && owner !== "shared"),
     gaps: [
       ...fieldChecks.gaps(),
-      ...outbox && !outbox.allRows ? [UNSEARCHABLE_OUTBOX] : [],
-      ...!outbox && erasure.bq.internals.hasOutbox ? [OMITTED_OUTBOX] : [],
+      ...outboxGaps(erasure, found),
       ...leftMessageGaps(erasure.bq, left),
       ...found.gaps,
     ],
@@ -73,9 +76,9 @@ export async function survey(erasure: Erasure): Promise<Survey> {
 export function countsOf({ messages, trees }: Survey): Counts {
   const counts = new Counts();
   for (const { traits } of messages) counts.add(traits.kind, traits.queue);
-  for (const { top, parts } of trees) {
-    for (const job of [top, ...parts]) {
-      if (job.needsErasing) counts.add(job === top ? "jobs" : "parts", job.queue);
+  for (const tree of trees) {
+    for (const { id, traits } of jobsOf(tree)) {
+      if (traits.needsErasing) counts.add(id === tree.id ? "jobs" : "parts", traits.queue);
     }
   }
   return counts;
@@ -89,7 +92,7 @@ async function surveyJobs(
 ): Promise<JobFindings> {
   const jobs = new JobTrees(erasure, records);
   await jobs.addJobsOf(search.jobClues);
-  const { taggedIds, lastToExpire } = await scanRecords(erasure, records, jobs);
+  const { taggedIds, lastToExpire, hasOutboxJob } = await scanRecords(erasure, records, jobs);
   if (taggedIds.length > 0) erasure.fieldChecks.noteTag();
   await jobs.addTagged(taggedIds);
   const allTrees = jobs.list();
@@ -109,13 +112,14 @@ async function surveyJobs(
     allTrees,
     search.sightings.concat(jobSearch?.sightings ?? []),
   );
-  const workers = workersIn(await readWorkerRows(records.link, records.now()));
+  const workerRows = await readWorkerRows(records.link, records.now());
+  const workers = workersIn(workerRows);
   const runningIds = new Set(workers.flatMap(({ running }) => running.map((run) => run.messageId)));
   // On a queue with a gap, a message that was not seen may still be there.
-  const hasMissingMessage = ({ id, queue, awaitsDrop }: Job): boolean =>
+  const hasMissingMessage = ({ id, traits: { queue, awaitsDrop } }: Job): boolean =>
     awaitsDrop && !seenIds.has(id) && searchGaps.every((gap) => gap.queue !== queue);
   const { running = [], orphans = [] } = Object.groupBy(
-    trees.flatMap(({ top, parts }) => [top, ...parts]).filter(hasMissingMessage),
+    trees.flatMap(jobsOf).filter(hasMissingMessage),
     ({ id }) => runningIds.has(id) ? "running" : "orphans",
   );
   const runningGaps = running.map((job) =>
@@ -126,6 +130,7 @@ async function surveyJobs(
     trees,
     orphans,
     hasWorkers: workers.length > 0,
+    showsOutbox: hasOutboxJob || workerRows.some(({ hasOutbox }) => hasOutbox),
     gaps: [
       ...searchGaps,
       ...limitGaps([...sharedGaps, ...runningGaps]),
@@ -174,8 +179,13 @@ function withQueuesOf(
   queues: readonly string[] | undefined,
 ): string[] | undefined {
   if (queues === undefined) return undefined;
-  const jobs = trees.flatMap(({ top, parts }) => [top, ...parts]);
-  return [...new Set([...queues, ...jobs.flatMap(({ queue }) => queue ?? [])])];
+  const jobQueues = trees.flatMap(jobsOf).flatMap(({ traits }) => traits.queue ?? []);
+  return [...new Set([...queues, ...jobQueues])];
+}
+
+function outboxGaps({ bq, outbox }: Erasure, { showsOutbox }: JobFindings): ErasureGap[] {
+  if (outbox !== undefined) return outbox.allRows ? [] : [UNSEARCHABLE_OUTBOX];
+  return showsOutbox || bq.internals.uses.outbox ? [OMITTED_OUTBOX] : [];
 }
 
 function expiryGaps(last: RecordScan["lastToExpire"], nowMs: number): ErasureGap[] {

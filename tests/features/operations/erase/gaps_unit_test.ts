@@ -10,9 +10,9 @@ import assert from "node:assert/strict";
 import { BabelQueue, type JsonObject, memory, MemoryStore } from "@bq/core";
 import { Jobs } from "@bq/core/jobs";
 import { type ErasureProgress, planDropTimers, planErase, searchTimers } from "@bq/core/operations";
-import { InMemoryOutboxStore, Outbox } from "@bq/core/outbox";
+import { InMemoryOutboxStore, Outbox, OutboxRelay } from "@bq/core/outbox";
 import { bytes } from "../../../fixtures/bytes.ts";
-import { test } from "../../../fixtures/harness.ts";
+import { eventually, test } from "../../../fixtures/harness.ts";
 import { bodiesOn, publishBodies, removeTransportFeatures } from "../records.ts";
 import {
   type Fixture,
@@ -251,3 +251,29 @@ testErasure("an outbox that the client has, but the erasure lacks, is a gap", as
   assert.deepEqual(whole.gaps, []);
   assert.equal(store.pendingCount(), 0);
 });
+
+testErasure("a job that came through an outbox shows another client that one exists", async (f) => {
+  const store = new InMemoryOutboxStore();
+  const jobs = new Jobs(f.bq, { outbox: new Outbox(f.bq, store) });
+  await jobs.publish(JOB, { customer: 8 }, { transaction: {} });
+  await new OutboxRelay(f.bq, store).drain();
+  await jobs.publish(JOB, { customer: 4711 }, { transaction: {} });
+
+  assert.deepEqual(gapsOf(await f.erase()), ["hidden the outbox"]);
+  assert.equal(store.pendingCount(), 1);
+  assert.deepEqual(gapsOf(await f.erase({ outbox: store })), []);
+  assert.equal(store.pendingCount(), 0);
+});
+
+for (const [what, Class] of [["an outbox", Outbox], ["a relay", OutboxRelay]] as const) {
+  testErasure(`a worker whose client has ${what} shows that an outbox exists`, async (f) => {
+    const store = new InMemoryOutboxStore();
+    new Class(f.bq, store);
+    f.bq.handle(MAIL, () => {});
+    void f.bq.run();
+    await eventually(async () => (await f.store.workers(0)).length > 0);
+
+    assert.deepEqual(gapsOf(await f.erase()), ["hidden the outbox"]);
+    assert.deepEqual(gapsOf(await f.erase({ outbox: store })), []);
+  });
+}

@@ -18,6 +18,8 @@ export interface Erasure {
   readonly fieldChecks: FieldChecks;
   readonly queues: readonly string[] | undefined;
   readonly outbox: OutboxWriterStore | undefined;
+  /** What a search has learned stays known, even if the job or the worker that showed it is gone. */
+  readonly known: { usesOutbox: boolean };
   /** Undefined without a companion. */
   readonly records: Records | undefined;
   readonly tracker: Tracker;

@@ -12,6 +12,7 @@ type Reason = ErasureGap["reason"];
 /** Maximum number of gaps of one kind that are named singly. */
 const MAX_NAMED_GAPS = 50;
 
+/** `bq erase` recognizes this gap by its `place`. */
 export const NO_COMPANION: ErasureGap = {
   place: "the companion",
   queue: null,

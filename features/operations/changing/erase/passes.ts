@@ -9,7 +9,7 @@ import { asError } from "../../../../core/thrown.ts";
 import { sleep } from "../../../../internal/util/timeouts.ts";
 import type { ErasureGap, ErasureReport } from "../../model/erasure.ts";
 import type { Erasure } from "./context.ts";
-import { jobGap, limitGaps } from "./gaps.ts";
+import { jobGap, limitGaps, UNSEARCHABLE_OUTBOX } from "./gaps.ts";
 import { Removal } from "./removal.ts";
 import { countsOf, type Survey, survey } from "./survey.ts";
 
@@ -60,8 +60,9 @@ async function runPass(
   // A worker can move a message past one search, so a second search must agree.
   const isConfirmedClean = isClean && (state.wasClean || !found.hasWorkers);
   if (isLastPass || isConfirmedClean) {
-    // While there are gaps, the tags stay, so that a later erasure finds these jobs again.
-    if (gaps.length === 0) await removal.untag(found.trees);
+    // While there are gaps, the tags stay, so that a later erasure finds these jobs again. But
+    // no later erasure can close the gap of a custom outbox store.
+    if (gaps.every((gap) => gap === UNSEARCHABLE_OUTBOX)) await removal.untag(found.trees);
     return true;
   }
   state.wasClean = isClean;

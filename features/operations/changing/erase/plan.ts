@@ -76,6 +76,7 @@ export async function planErase(bq: BabelQueue, options: EraseOptions): Promise<
     fieldChecks: new FieldChecks(customer),
     queues,
     outbox,
+    known: { usesOutbox: false },
     records: hasCompanion(bq) ? new Records(await linkOf(bq)) : undefined,
     tracker: new Tracker(reporting),
   };

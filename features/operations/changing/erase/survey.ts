@@ -5,7 +5,8 @@
  * @module
  */
 
-import { readWorkerRows } from "../../../companion/workers/reports.ts";
+import { KEPT_MS } from "../../../companion/store/store.ts";
+import { reportsOf } from "../../../companion/workers/reports.ts";
 import type { Records } from "../../../jobs/record_store.ts";
 import type { ErasureGap } from "../../model/erasure.ts";
 import { workersIn } from "../../reading/workers.ts";
@@ -32,10 +33,7 @@ export interface Survey {
   readonly completeAtMs: number | null;
 }
 
-interface JobFindings extends Omit<Survey, "isWaiting"> {
-  /** True if a job's record or a worker's row shows that the application has an outbox. */
-  readonly showsOutbox: boolean;
-}
+type JobFindings = Omit<Survey, "isWaiting">;
 
 /** Finished jobs are left to expire. That is a gap only if it takes longer than this. */
 const MAX_EXPIRY_MS = 30 * 86_400_000;
@@ -49,7 +47,6 @@ export async function survey(erasure: Erasure): Promise<Survey> {
     trees: [],
     orphans: [],
     hasWorkers: false,
-    showsOutbox: false,
     gaps: [...search.gaps, NO_COMPANION],
     completeAtMs: null,
   };
@@ -65,7 +62,7 @@ export async function survey(erasure: Erasure): Promise<Survey> {
       left.some(({ traits: { status, owner } }) => status === "held" && owner !== "shared"),
     gaps: [
       ...fieldChecks.gaps(),
-      ...outboxGaps(erasure, found),
+      ...outboxGaps(erasure),
       ...leftMessageGaps(erasure.bq, left),
       ...found.gaps,
     ],
@@ -112,8 +109,10 @@ async function surveyJobs(
     allTrees,
     search.sightings.concat(jobSearch?.sightings ?? []),
   );
-  const workerRows = await readWorkerRows(records.link, records.now());
-  const workers = workersIn(workerRows);
+  // The last row of a crashed worker counts too, because its outbox may still have rows.
+  const reports = await reportsOf(records.link, KEPT_MS);
+  erasure.known.usesOutbox ||= hasOutboxJob || reports.all.some(({ hasOutbox }) => hasOutbox);
+  const workers = workersIn(reports.live);
   const runningIds = new Set(workers.flatMap(({ running }) => running.map((run) => run.messageId)));
   // On a queue with a gap, a message that was not seen may still be there.
   const hasMissingMessage = ({ id, traits: { queue, awaitsDrop } }: Job): boolean =>
@@ -130,7 +129,6 @@ async function surveyJobs(
     trees,
     orphans,
     hasWorkers: workers.length > 0,
-    showsOutbox: hasOutboxJob || workerRows.some(({ hasOutbox }) => hasOutbox),
     gaps: [
       ...searchGaps,
       ...limitGaps([...sharedGaps, ...runningGaps]),
@@ -183,9 +181,9 @@ function withQueuesOf(
   return [...new Set([...queues, ...jobQueues])];
 }
 
-function outboxGaps({ bq, outbox }: Erasure, { showsOutbox }: JobFindings): ErasureGap[] {
+function outboxGaps({ bq, outbox, known }: Erasure): ErasureGap[] {
   if (outbox !== undefined) return outbox.allRows ? [] : [UNSEARCHABLE_OUTBOX];
-  return showsOutbox || bq.internals.uses.outbox ? [OMITTED_OUTBOX] : [];
+  return known.usesOutbox || bq.internals.uses.outbox ? [OMITTED_OUTBOX] : [];
 }
 
 function expiryGaps(last: RecordScan["lastToExpire"], nowMs: number): ErasureGap[] {

@@ -277,3 +277,45 @@ for (const [what, Class] of [["an outbox", Outbox], ["a relay", OutboxRelay]] as
     assert.deepEqual(gapsOf(await f.erase({ outbox: store })), []);
   });
 }
+
+/** Starts a worker whose client has an outbox, and waits until it has written its row. */
+async function startOutboxWorker(f: Fixture): Promise<BabelQueue> {
+  const { bq } = f.client();
+  new Outbox(bq, new InMemoryOutboxStore());
+  bq.handle(MAIL, () => {});
+  void bq.run();
+  await eventually(async () => (await f.store.workers(0)).length > 0);
+  return bq;
+}
+
+testErasure("an omitted outbox stays a gap if its worker stops after the plan", async (f) => {
+  const worker = await startOutboxWorker(f);
+  const plan = await planErase(f.bq, { where: WHERE });
+  await worker.close();
+
+  assert.deepEqual(gapsOf(await plan.apply()), ["hidden the outbox"]);
+});
+
+testErasure("a worker that crashed an hour ago shows that an outbox exists", async (f) => {
+  const worker = await startOutboxWorker(f);
+  const [liveRow] = await f.store.workers(0);
+  await worker.close();
+  // A crash leaves the last row behind, whereas `close` deletes it.
+  const seenAtMs = Date.now() - HOUR;
+  const row = JSON.stringify({ ...JSON.parse(liveRow!), seenAtMs });
+  await f.store.report({ id: "crashed", row, nowMs: 0, untilMs: seenAtMs + 10_000, counts: [] });
+
+  const report = await f.erase();
+  assert.deepEqual(gapsOf(report), ["hidden the outbox"]);
+  assert.equal(report.passes, 1, "only a live worker calls for a second search");
+});
+
+testErasure("a custom outbox store is a gap, but leaves no tag on the erased jobs", async (f) => {
+  await f.jobs.publish(JOB, { customer: 4711 });
+  const outbox = { save: () => Promise.reject(new Error("An erasure saves no rows")) };
+
+  const report = await f.erase({ outbox });
+  assert.deepEqual(gapsOf(report), ["hidden the outbox"]);
+  assert.equal((await f.find('"state":"cancelled"')).length, 1);
+  assert.deepEqual(await f.find('"erasure"'), []);
+});

@@ -8,10 +8,12 @@
  * @module
  */
 
+import type { BabelQueue } from "@bq/core";
 import {
   type ErasurePlan,
   type ErasureReport,
   type ErasureSummary,
+  hasCompanion,
   planErase,
 } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
@@ -64,7 +66,7 @@ export function addErase(program: CommandUnknownOpts, session: Session): void {
       signal.throwIfAborted();
 
       const proposal = {
-        plan: explainMissingCompanion(session, plan),
+        plan: explainMissingCompanion(session, bq, plan),
         where,
         queues,
         hasOutbox: outbox !== undefined,
@@ -75,7 +77,7 @@ export function addErase(program: CommandUnknownOpts, session: Session): void {
       if (dryRun) return reportDryRun(session, proposal);
       if (!yes) await confirm(session, "Erase this customer's data permanently?");
       const report = await applyWithProgress(session, plan);
-      reportErasure(session, proposal, explainMissingCompanion(session, report));
+      reportErasure(session, proposal, explainMissingCompanion(session, bq, report));
     });
 }
 
@@ -98,12 +100,13 @@ function applyWithProgress(session: Session, plan: ErasurePlan): Promise<Erasure
  */
 function explainMissingCompanion<Summary extends ErasureSummary>(
   { rulesOutCompanion }: Session,
+  bq: BabelQueue,
   summary: Summary,
 ): Summary {
+  if (hasCompanion(bq)) return summary;
   const gaps = summary.gaps.flatMap((gap) => {
-    const isMissingCompanion = gap.place === "the companion" &&
-      gap.text.startsWith("none is configured");
-    if (!isMissingCompanion) return [gap];
+    // Without a companion, its absence is the only gap that this place can have.
+    if (gap.place !== "the companion") return [gap];
     return rulesOutCompanion ? [] : [{ ...gap, nextStep: NAME_THE_COMPANION }];
   });
   return { ...summary, gaps };

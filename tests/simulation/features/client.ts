@@ -136,7 +136,10 @@ export class Client {
       if (isAlone) item.crashesAlone++;
     }
     this.#recordCutOff();
-    if (this.shared) this.#world.excuseWaitsUntil(this.#world.time.nowMs + PERMITS_EXPIRE_MS);
+    if (this.shared) {
+      this.#world.excuseWaitsUntil(this.#world.time.nowMs + PERMITS_EXPIRE_MS);
+      this.#world.deadPermitsMs += PERMITS_EXPIRE_MS;
+    }
     this.#exit();
   }
 

@@ -46,7 +46,10 @@ const FAIR_RULES = [...RULES, Line, Turns];
 
 /** The interval between calls to each rule's `checkPeriodically`, its periodic check. */
 const CHECK_INTERVAL_MS = 500;
-/** A history that exceeds either bound is reported as having a message that never finishes. */
+/**
+ * A history that exceeds either bound is reported as having a message that never finishes. The time
+ * in which killed workers keep their permits does not count.
+ */
 const MAX_DURATION_MS = 1_800_000;
 const MAX_STEPS = 900_000;
 
@@ -117,9 +120,11 @@ function isUnfinished({ hasEnded, isCancelled }: Work): boolean {
 }
 
 /** Advances virtual time until `isDone`. Reports a violation and returns false if it never is. */
-async function advanceUntil({ time, log, works }: World, isDone: () => boolean): Promise<boolean> {
+async function advanceUntil(world: World, isDone: () => boolean): Promise<boolean> {
+  const { time, log, works } = world;
   while (!isDone()) {
-    if (time.nowMs <= MAX_DURATION_MS && time.steps <= MAX_STEPS && await time.step()) continue;
+    const isInTime = time.nowMs <= MAX_DURATION_MS + world.deadPermitsMs;
+    if (isInTime && time.steps <= MAX_STEPS && await time.step()) continue;
     log.violation(
       "4 every message ends",
       `after ${time.steps} steps: ${

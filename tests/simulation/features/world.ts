@@ -159,6 +159,8 @@ export class World {
   pendingActions = 0;
   /** Until this time, a fault or the backoff after it may keep any message from starting. */
   excusedUntilMs = 0;
+  /** The total time for which killed workers have kept permits of shared caps. */
+  deadPermitsMs = 0;
 
   constructor(seed: number, isTraced: boolean) {
     const chance = this.chance = new Chance(seed);

@@ -205,6 +205,14 @@ export type CapKey = string | null;
 export type NamedCaps = SharedCaps & { readonly name: string };
 
 /**
+ * Gives a permit back.
+ *
+ * @param isSpent Returns true if the worker cannot use the permit again for a while. It then goes to
+ *   a worker that wants it, instead of waiting for this worker's next message.
+ */
+export type GiveBack = (isSpent: () => boolean) => void;
+
+/**
  * The _permits_ that the companion has granted to one worker. A _cap_ limits the handlers of all
  * workers together: either all of them, or those of one key. A worker gets some of a cap's permits,
  * and passes them from one handler to the next. No method waits for the store.
@@ -223,16 +231,14 @@ export interface PermitHolder {
   /** Returns true if a queue that is ahead in `priority` waits for a key's permit. */
   isWantedAhead?(key: string): boolean;
   /** Takes an idle permit, if there is one, and returns the function that gives it back. */
-  take(key: CapKey): (() => void) | undefined;
+  take(key: CapKey): GiveBack | undefined;
   /**
    * Announces how many messages wait for a permit of each cap. It replaces the last announcement.
    *
    * @param leaseMs The lease of the worker's messages. If the worker falls silent, it keeps its
    *   permits for the longest lease that it has announced, because its handlers may still run.
-   * @param isSpent True if the worker can start nothing for a while. An idle permit then goes back
-   *   immediately, instead of waiting for the worker's next message.
    */
-  want(waiting: ReadonlyMap<CapKey, number>, leaseMs: number, isSpent?: boolean): void;
+  want(waiting: ReadonlyMap<CapKey, number>, leaseMs: number): void;
   /** Returns every permit to the store as soon as it is idle. Resolves when the idle ones are back. */
   close(): Promise<void>;
 }

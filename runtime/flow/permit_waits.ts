@@ -27,6 +27,9 @@ import { Permit, RunPermits } from "../delivery/permit.ts";
 /** How long a silent worker keeps its permits if its deliveries have no lease. */
 const DEFAULT_LEASE_MS = 90_000;
 
+/** A permit reaches another worker in about this time, so it does not wait longer for a rate limit. */
+const HANDOVER_MS = 40;
+
 /** What the permits need to know of their worker. */
 export interface PermitWaitsOwner {
   /** The free slots, apart from those that other queues claim. */
@@ -36,6 +39,8 @@ export interface PermitWaitsOwner {
   mayStart(): boolean;
   /** True while the worker has used up a rate limit of its own, so that it needs no permit. */
   isSpent(): boolean;
+  /** How long the rate limits, with or without the keyed ones, would hold back a like message. */
+  limitWaitMs(active: ActiveDelivery, countsKeys: boolean): number;
   /** The number of messages that the worker receives before a slot is free. */
   prefetchCount(): number;
   /** Called when the worker has had neither a permit nor a running handler for a long time. */
@@ -182,7 +187,7 @@ export class PermitWaits {
   start(members: readonly ActiveDelivery[]): void {
     for (const active of members) this.#admitted.delete(active);
     if (this.#missingTotal(members[0]!)) {
-      const permit = this.#take(null)!;
+      const permit = this.#take(null, members[0]!)!;
       for (const active of members) this.#permitsOf(active).total = permit.share();
       permit.release();
     }
@@ -212,8 +217,7 @@ export class PermitWaits {
     for (const key of mayStart && this.#hasGroupKeyCap ? this.#backlog.keysAboutToAdvance() : []) {
       demand.set(key, (demand.get(key) ?? 0) + 1);
     }
-    const isSpent = this.#owner.isSpent();
-    holder.want(isSpent ? new Map() : demand, this.#leaseMs, isSpent);
+    holder.want(this.#owner.isSpent() ? new Map() : demand, this.#leaseMs);
     this.#watchStarvation();
   }
 
@@ -273,7 +277,7 @@ export class PermitWaits {
   #takeAll(active: ActiveDelivery): CapKey | undefined {
     if (this.#shareWithBatch(active)) return undefined;
     for (let key = this.#missingCap(active); key !== undefined; key = this.#missingCap(active)) {
-      const permit = this.#take(key);
+      const permit = this.#take(key, active);
       if (permit === undefined) return key;
       this.#permitsOf(active)[key === null ? "total" : "key"] = permit;
     }
@@ -304,10 +308,10 @@ export class PermitWaits {
     return this.#caps.max !== undefined && permits?.total === undefined;
   }
 
-  #take(key: CapKey): Permit | undefined {
+  #take(key: CapKey, active: ActiveDelivery): Permit | undefined {
     const giveBack = this.holder!.take(key);
     return giveBack && new Permit(() => {
-      giveBack();
+      giveBack(() => this.#owner.limitWaitMs(active, key !== null) > HANDOVER_MS);
       this.#env.wake();
     });
   }

@@ -35,6 +35,7 @@ import {
   type Refuse,
 } from "./counters.ts";
 import type { KeyClaims } from "./key_claims.ts";
+import { OpenGrants } from "./open_grants.ts";
 import { SharedLimit, type SharedLimitEnvironment } from "./shared_limit.ts";
 import type { SlidingWindows } from "./sliding_window.ts";
 import type { PausedGrant, RateLimitGrant } from "../api/rate_limit_store.ts";
@@ -51,9 +52,14 @@ const UNPACED_LIMIT: RateLimitOptions = { max: 1, perMs: 0, key: () => null };
 /** `turns` is set if the limit has a cost. */
 type LocalCounter = Counter & { readonly turns?: CostTurns | undefined };
 
+/** `store` is set if the limit is shared. */
+type AnyCounter = Counter & { readonly store?: SharedLimit };
+
 /** The rate limits of one queue. Its `Gate` owns them. */
 export class RateLimits {
   readonly options: readonly RateLimitOptions[];
+  /** Set if any limit is shared. */
+  readonly openGrants: OpenGrants | undefined;
   readonly #queue: string;
   readonly #windows: SlidingWindows;
   /** Set for a queue in a strict `priority`. */
@@ -104,6 +110,8 @@ export class RateLimits {
     if (this.#costCounters.length > 0) this.#localCounters.sort(keyedFirst);
     const hasSharedCost = this.#sharedCounters.some(({ turns }) => turns);
     this.#rounds = hasSharedCost ? new CostRounds(this.#sharedCounters, keyClaims) : undefined;
+    const sharedPeriodsMs = this.#sharedCounters.map(({ limit }) => limit.perMs);
+    if (this.asksStore) this.openGrants = new OpenGrants(env.clock, Math.min(...sharedPeriodsMs));
   }
 
   /** True if any limit is shared, so that a start needs a store's answer. */
@@ -129,8 +137,7 @@ export class RateLimits {
 
   /** Returns the names under which the limits count this delivery. */
   counterNamesOf(active: ActiveDelivery): string[] {
-    const counters = [...this.#localCounters, ...this.#sharedCounters];
-    return counters.flatMap((counter) => counterNameFor(counter, active) ?? []);
+    return this.#allCounters.flatMap((counter) => counterNameFor(counter, active) ?? []);
   }
 
   /** Returns how many messages may start now, and if none may, the time until that can change. */
@@ -187,6 +194,23 @@ export class RateLimits {
     for (const counter of this.#costCounters) {
       counter.turns.forget(active, counterNameFor(counter, active) ?? "");
     }
+  }
+
+  /**
+   * Returns how long the limits would hold back a message like this one, as far as that is known.
+   *
+   * @param countsKeys False to leave out the limits that have a key.
+   */
+  knownWaitMs(active: ActiveDelivery, countsKeys: boolean): number {
+    let waitMs = 0;
+    for (const counter of this.#allCounters) {
+      const name = counterNameFor(counter, active);
+      if (name === undefined || (counter.limit.key && !countsKeys)) continue;
+      const counterWaitMs = counter.store?.remainingWaitMs(name) ??
+        this.#localCapacity(counter.limit, name).waitMs;
+      waitMs = Math.max(waitMs, counterWaitMs);
+    }
+    return waitMs;
   }
 
   /** True if a limit of this client alone admits no start, although other workers may have some. */
@@ -359,6 +383,7 @@ export class RateLimits {
 
   /** Reserves starts in the local limits. `filterByLocalLimits` must have returned the deliveries in this tick. */
   reserve(deliveries: readonly ActiveDelivery[]): void {
+    this.openGrants?.open(deliveries);
     for (const active of this.#localCounters.length > 0 ? deliveries : []) {
       if (this.#cancelChecks.has(active)) continue;
       const applicableLimits = this.#localCounters.flatMap((counter) => {
@@ -415,8 +440,12 @@ export class RateLimits {
     return `${this.#queue}/tenant/${key}`;
   }
 
-  get #keyedCounters(): (Counter & { readonly store?: SharedLimit })[] {
-    return [...this.#localCounters, ...this.#sharedCounters].filter(({ limit }) => limit.key);
+  get #allCounters(): AnyCounter[] {
+    return [...this.#localCounters, ...this.#sharedCounters];
+  }
+
+  get #keyedCounters(): AnyCounter[] {
+    return this.#allCounters.filter(({ limit }) => limit.key);
   }
 
   #refusePaused(
@@ -448,7 +477,7 @@ export class RateLimits {
 
   /** Returns a refusal if a key is paused after an HTTP 429, or claimed by a higher queue. */
   #refusalByPause(
-    { limit, store }: Counter & { readonly store?: SharedLimit },
+    { limit, store }: AnyCounter,
     name: string,
   ): Refusal | undefined {
     const waitMs = this.#windows.pausedMs(name, this.#env.clock.elapsed());

@@ -5,9 +5,9 @@
  * To spare the store, it merges concurrent requests for a name, and does not ask while the last
  * answer shows that the name is exhausted. While the store fails, it grants nothing and backs off.
  *
- * A handler starts shortly after its grant, so a few extra starts can fall into one period. With a
- * slow plugin, the excess can be as large as the number of messages that waited for that plugin.
- * It also grows with the jitter of the store's answers, because only an unusual delay voids a grant.
+ * A handler starts shortly after its grant, so a few extra starts can fall into one period. The
+ * excess grows with the jitter of the store and the plugins, because only an unusual delay voids a
+ * grant (`lateness.ts`).
  * The limit can also be exceeded once if Redis loses its key. A grant is never refunded, so
  * duplicates count against the limit, as do the first messages that turn out to be cancelled.
  *
@@ -36,6 +36,7 @@ import type {
   RateLimitRequest,
   RateLimitStore,
 } from "../api/rate_limit_store.ts";
+import { isLate, UsualDelay } from "./lateness.ts";
 
 const STORE_TIMEOUT_MS = 5_000;
 const MAX_BACK_OFF_MS = 5_000;
@@ -44,10 +45,6 @@ const MAX_BACK_OFF_MS = 5_000;
  * messages start late, in another period. The fraction bounds how far that can exceed the limit.
  */
 const MAX_MERGED_FRACTION = 0.02;
-/** A grant is late if its call took longer than usual by this, and by a quarter period. */
-const MIN_LATENESS_MS = 250;
-/** The number of recent calls that show how long a call usually takes. */
-const MAX_TIMED_CALLS = 16;
 /** Maximum number of names whose last answer is remembered. The oldest are forgotten. */
 const MAX_REMEMBERED_NAMES = 10_000;
 
@@ -105,28 +102,6 @@ export class LastAnswers {
   }
 }
 
-/** Learns how long a store's calls take, so that its ordinary jitter does not count as lateness. */
-class CallTimes {
-  /**
-   * The upper quartile of the recent durations, which a rare stall does not raise. It is at least
-   * the last duration, so a store that turns slow for good wastes only one round of grants.
-   */
-  usualMs: number | undefined;
-  readonly #durationsMs: number[] = [];
-  #lastSampleAtMs = -Infinity;
-
-  record(calledAtMs: number, nowMs: number): void {
-    // Calls that overlap count as one, because one stall holds them all up.
-    if (calledAtMs >= this.#lastSampleAtMs) {
-      this.#lastSampleAtMs = nowMs;
-      if (this.#durationsMs.push(nowMs - calledAtMs) > MAX_TIMED_CALLS) this.#durationsMs.shift();
-    }
-    const sortedMs = this.#durationsMs.toSorted((a, b) => a - b);
-    const upperQuartileMs = sortedMs[Math.floor((sortedMs.length - 1) * 0.75)]!;
-    this.usualMs = Math.max(upperQuartileMs, nowMs - calledAtMs);
-  }
-}
-
 /** One shared rate limit. At most one call of the store's `take` is in flight for each name. */
 export class SharedLimit {
   /** Set while the store fails: its latest error, and the time of the first. */
@@ -144,7 +119,7 @@ export class SharedLimit {
   #wasReadOnly = false;
   #retryAtMs = -Infinity;
   /** Times the first call, and those that grant a start. */
-  readonly #callTimes: CallTimes = new CallTimes();
+  readonly #callTimes: UsualDelay = new UsualDelay();
 
   constructor(limit: RateLimitOptions, store: RateLimitStore, env: SharedLimitEnvironment) {
     this.#limit = limit;
@@ -317,8 +292,8 @@ export class SharedLimit {
       const nowMs = clock.elapsed();
       const durationMs = nowMs - calledAtMs;
       if (taken > 0 || usualMs === undefined) this.#callTimes.record(calledAtMs, nowMs);
-      const isLate = this.#isLate(durationMs - (usualMs ?? durationMs));
-      return taken > 0 && isLate ? this.#ask(name, request) : { taken, left, waitMs, unused };
+      const isVoid = taken > 0 && isLate(durationMs - (usualMs ?? durationMs), perMs);
+      return isVoid ? this.#ask(name, request) : { taken, left, waitMs, unused };
     } catch (error) {
       if (!noWorkersSignal.aborted) this.#recordFailure(error);
       return undefined;
@@ -341,14 +316,6 @@ export class SharedLimit {
       pausedUntilMs,
       shortAtMs,
     });
-  }
-
-  /**
-   * Returns true if a call's grant came too late to use, because its starts would fall into a later
-   * period than the one that counts them. An even delay is harmless: it shifts all starts alike.
-   */
-  #isLate(extraMs: number): boolean {
-    return extraMs > Math.max(MIN_LATENESS_MS, this.#limit.perMs / 4);
   }
 
   /** Starts a backoff and reports it. Further failures during that backoff are not reported. */

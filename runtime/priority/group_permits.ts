@@ -38,18 +38,18 @@ export class GroupPermits<User extends PermitUser> {
         // The seats themselves order the starts under the total cap.
         if (key !== null && holder.idle(key) <= this.#demandAhead(user, key)) return undefined;
         const giveBack = holder.take(key);
-        return giveBack && ((): void => {
-          giveBack();
+        return giveBack && ((isSpent): void => {
+          giveBack(isSpent);
           wakeAll();
         });
       },
-      want: (waiting, leaseMs, isSpent) => {
+      want: (waiting, leaseMs) => {
         if (!this.#demands.has(user)) return;
         const hasFallen = [...this.#demands.get(user)!].some(([key, count]) =>
           key !== null && (waiting.get(key) ?? 0) < count && holder.idle(key) > 0
         );
         this.#demands.set(user, waiting);
-        holder.want(this.#totalDemand(), leaseMs, isSpent);
+        holder.want(this.#totalDemand(), leaseMs);
         // A queue behind this one may have left an idle permit for it.
         if (hasFallen) wakeAll();
       },

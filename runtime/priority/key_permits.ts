@@ -6,7 +6,7 @@
  * @module
  */
 
-import type { CapKey, PermitHolder } from "../delivery/companion_link.ts";
+import type { CapKey, GiveBack, PermitHolder } from "../delivery/companion_link.ts";
 
 /** Implements {@linkcode PermitHolder}, which documents the public members. */
 export class KeyPermits implements PermitHolder {
@@ -43,23 +43,23 @@ export class KeyPermits implements PermitHolder {
     return this.#idleHere(key) <= 0 || this.#sharedFor(key)?.isFull(key) === true;
   }
 
-  take(key: CapKey): (() => void) | undefined {
+  take(key: CapKey): GiveBack | undefined {
     if (this.idle(key) <= 0) return undefined;
     const giveBackShared = this.#sharedFor(key)?.take(key);
     if (key === null) return giveBackShared;
     // A shared permit can lapse between two readings of the clock.
     if (this.#sharedByKey && !giveBackShared) return undefined;
     this.#addInUse(key, 1);
-    return () => {
+    return (isSpent) => {
       this.#addInUse(key, -1);
-      giveBackShared?.();
+      giveBackShared?.(isSpent);
     };
   }
 
-  want(waiting: ReadonlyMap<CapKey, number>, leaseMs: number, isSpent?: boolean): void {
+  want(waiting: ReadonlyMap<CapKey, number>, leaseMs: number): void {
     const usable = [...waiting].filter(([key]) => this.#sharedFor(key))
       .map(([key, count]) => [key, Math.min(count, this.#idleHere(key))] as const);
-    this.#shared?.want(new Map(usable), leaseMs, isSpent);
+    this.#shared?.want(new Map(usable), leaseMs);
   }
 
   async close(): Promise<void> {

@@ -90,7 +90,8 @@ export class RateClaim {
   /**
    * Holds up the lower queues of all workers until the limit has the starts that this queue lacks.
    *
-   * @param lackingCount In the limit's own units, which are messages unless it has a `cost`.
+   * @param lackingCount What the queue still lacks after `waitMs`, in the limit's own units. Those
+   *   are messages unless it has a `cost`.
    * @param waitMs The time until the limit admits a start again.
    */
   pauseOtherWorkers(lackingCount: number, waitMs: number): void {

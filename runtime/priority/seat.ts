@@ -151,7 +151,9 @@ export class Seat {
     if (this.#rateClaim.limit === undefined || !owner.gate.mayStart) return 0;
     // A key's own rate limit may hold the queue far below what its handlers could do.
     const isThrottled = this.#keyedLimitWaits > 0 && owner.busySlots() === 0;
-    if (isThrottled || !(this.#mayHaveBacklog || this.#holdsMessages)) return 0;
+    // The worker that has the key's permit keeps the starts for it.
+    const isStarved = owner.backlog().permits?.isStarved === true;
+    if (isThrottled || isStarved || !(this.#mayHaveBacklog || this.#holdsMessages)) return 0;
     const meanCost = owner.gate.limits?.meanCostOf(this.#rateClaim.limit) ?? 1;
     const { meanRunMs } = owner.prefetch();
     const keptStarts = this.#rateClaim.keptStarts(meanRunMs, owner.busySlots(), meanCost);
@@ -225,7 +227,9 @@ export class Seat {
   /** The slots for which the queue may hold permits of shared caps. */
   get unclaimedSlots(): number {
     const ignoresClaims = this.#weight !== undefined || this.#isRecovering;
-    return ignoresClaims ? this.freeSlots : this.freeSlots - this.#claimsAhead;
+    if (ignoresClaims) return this.freeSlots;
+    // A permit that waits here for a higher queue's kept starts could serve another worker.
+    return this.#startsAhead > 0 ? this.#available : this.freeSlots;
   }
 
   /** Returns true if the worker may start its next handler in a free slot. */
@@ -349,7 +353,9 @@ export class Seat {
     if (lackingCount <= 0) return;
     // An old answer misses the starts that the limit has regained, so get a new one first.
     if (left > 0 && limits.refresh(lookMs)) return;
-    this.#rateClaim.pauseOtherWorkers(lackingCount * limits.meanCostOf(limit), waitMs);
+    // The limit's wait ends with the first of the lacking starts.
+    const laterCount = waitMs > 0 ? lackingCount - 1 : lackingCount;
+    this.#rateClaim.pauseOtherWorkers(laterCount * limits.meanCostOf(limit), waitMs);
   }
 
   /** The limit regains starts as time passes, and no event tells of that while it has some left. */

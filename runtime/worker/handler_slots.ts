@@ -262,7 +262,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
    * A local limit, kept in memory, reserves capacity when the run starts, and is charged here. A
    * shared limit, kept in a store, is usually charged before the run (`atStart`), and gives no
    * refund. So if a run may never reach the user's code, `active.chargePoint` postpones that charge
-   * to one of the two later points.
+   * to one of the two later points. A run that was held up unusually long is charged again.
    *
    * @returns A promise if a store must be asked. It rejects with `LimitedError` if that refuses.
    */
@@ -278,7 +278,8 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     // Resetting the point to "atStart" records that no charge is postponed any more. `limits.takeFromSharedLimits`
     // requires that, and it keeps a second call of this method from charging the store again.
     active.chargePoint = "atStart";
-    const owesSharedLimit = duePoint !== "atStart" && limits?.asksStore;
+    const owesSharedLimit = limits?.asksStore &&
+      (duePoint !== "atStart" || limits.openGrants!.hasLapsed(active));
     if (!owesSharedLimit) return this.#countInLocalLimits(active, run, point);
     return run.untimed(this.#env.inWorkerContext(async () => {
       let refusedForMs: number | undefined;

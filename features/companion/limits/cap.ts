@@ -101,6 +101,11 @@ export class Cap {
     return Math.max(this.#wanted, this.inUse);
   }
 
+  /** True if the worker is about to give up a permit that its record still has. */
+  get isLeaving(): boolean {
+    return this.#held > Math.max(Math.min(this.#usable, this.#needed), this.inUse);
+  }
+
   /** When `isDue` can next be true. */
   get dueAtMs(): number {
     const owesPermits = this.#held > Math.max(this.#usable, this.inUse);

@@ -15,6 +15,7 @@ import { uuid } from "../../../core/uuid.ts";
 import type {
   CapKey,
   CompanionHost,
+  GiveBack,
   NamedCaps,
   PermitHolder,
 } from "../../../runtime/delivery/companion_link.ts";
@@ -115,29 +116,32 @@ export class StoredPermits implements PermitHolder {
     return this.#capsByKey.get(key)?.isFull === true;
   }
 
-  take(key: CapKey): (() => void) | undefined {
+  take(key: CapKey): GiveBack | undefined {
     const cap = this.#capsByKey.get(key);
     if (cap === undefined || cap.idle(this.#nowMs) <= 0) return undefined;
     cap.inUse++;
-    return () => {
+    return (isSpent) => {
       cap.inUse--;
-      if (this.#isClosed) cap.withdraw();
+      if (this.#isClosed || (cap.isWantedByOthers && isSpent())) cap.withdraw();
       this.#wakeFor(cap);
     };
   }
 
-  want(waiting: ReadonlyMap<CapKey, number>, leaseMs: number, isSpent?: boolean): void {
+  want(waiting: ReadonlyMap<CapKey, number>, leaseMs: number): void {
     if (this.#isClosed) return;
     this.#leaseMs = Math.min(Math.max(this.#leaseMs, leaseMs), MAX_LEASE_MS);
     const nowMs = this.#nowMs;
     for (const key of waiting.keys()) if (!this.#capsByKey.has(key)) this.#addCap(key);
     const total = this.#capsByKey.get(null);
     const isShutOut = total?.isFull === true && total.inUse === 0 && total.idle(nowMs) <= 0;
+    // The worker that gets a key's permit from this one will need a total permit next.
+    const isPassingKeyOn = total !== undefined &&
+      this.#someCap((cap) => cap !== total && cap.isWantedByOthers && cap.isLeaving);
     for (const [key, cap] of this.#capsByKey) {
       cap.want(waiting.get(key) ?? 0, nowMs);
       // Without a total permit, a lingering key permit would only hold up the worker that has one.
-      const mayLinger = !isSpent && !(isShutOut && key !== null);
-      if (!mayLinger && !waiting.get(key) && cap.isWantedByOthers) cap.withdraw();
+      const mustNotLinger = key === null ? isPassingKeyOn : isShutOut && cap.isWantedByOthers;
+      if (mustNotLinger && !waiting.get(key)) cap.withdraw();
       this.#wakeFor(cap);
     }
   }

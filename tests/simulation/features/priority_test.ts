@@ -85,3 +85,18 @@ test("a key uses its cap although another key's backlog is ahead of it in a fair
 test("a fair worker does not move a message after its first crash, which would lose the count", async () => {
   await expectGreen(5_500_683, "features");
 });
+
+for (
+  const [seed, title] of [
+    [5_000_178, "a permit does not linger in a worker whose rate limit is used up"],
+    [5_500_332, "the total permit follows a key's permit to the next worker"],
+    [5_500_436, "a worker that lacks a key's permit keeps no starts for that key"],
+    [5_500_275, "a lower queue holds no permit while a higher queue keeps the starts"],
+    [5_000_707, "a job that is held up after its grant asks for another"],
+    [5_000_924, "a queue whose fixed window is full of blocked messages claims no slot"],
+  ] as const
+) {
+  test(`${title}: seed ${seed}`, async () => {
+    await expectGreen(seed, "features");
+  });
+}

@@ -118,6 +118,40 @@ test("each stall that delays the grants of several keys discards them all", () =
     }
   }));
 
+for (
+  const { what, delayOf, grants } of [
+    { what: "is always quick", delayOf: () => 0, grants: 4 },
+    { what: "holds up one run", delayOf: (run: number) => run === 2 ? 1_900 : 0, grants: 5 },
+    // The usual delay is unknown at first, so the first grant lapses.
+    { what: "is evenly slow", delayOf: () => 1_900, grants: 5 },
+  ]
+) {
+  test(`if a plugin ${what}, a shared limit keeps its gaps, and uses ${grants} grants for 4 starts`, () =>
+    withFleet(async (fleet) => {
+      const windows = new MemoryCompanionStore().rateLimits(fleet.clock);
+      let grantCount = 0;
+      const store: typeof windows = {
+        async take(name, request) {
+          const grant = await windows.take(name, request);
+          grantCount += grant.taken;
+          return grant;
+        },
+      };
+      await fleet.publish(4, () => ({ ms: 0 }));
+      const { bq, work } = fleet.member({ rateLimit: { max: 1, perMs: 2_000, store } });
+      let runCount = 0;
+      // A user's middleware would count as the start, but a payload check comes before it.
+      bq.use({ name: "lookup", check: () => fleet.clock.sleep(delayOf(++runCount)) });
+      void bq.handle(URN, work).run();
+      await fleet.clock.advance(30_000);
+
+      const gapsMs = fleet.runs.slice(1).map(({ fromMs }, n) => fromMs - fleet.runs[n]!.fromMs);
+      assert.ok(gapsMs.length === 3 && Math.min(...gapsMs) >= 2_000, `the gaps were ${gapsMs}`);
+      assert.equal(grantCount, grants);
+      assert.deepEqual(fleet.runs.map(({ attempt }) => attempt), [1, 1, 1, 1]);
+    }));
+}
+
 test("a job's split does not close a circuit that its parts have opened", () =>
   withFleet(async (fleet) => {
     const { bq, seen } = fleet.member({ circuitBreaker: { window: 2 }, maxAttempts: 20 });

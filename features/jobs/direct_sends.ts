@@ -111,6 +111,7 @@ export class DirectSends {
     );
     // The releaser is this client's loop that sends due timers. Wake it for the fallback.
     records.link.releaser.stored({ ...fallback, dueAtMs });
+    records.link.releaser.watchIfUnserved?.(storedJob.record!.queue!, dueAtMs);
     // Write the timer's id into the job's record, so that a cancel can find and remove the timer.
     await records.replace(id, storedJob, {
       record: { ...storedJob.record!, timerId: fallback.id },

@@ -18,7 +18,7 @@ import type { StoredTimer } from "../companion/store/store.ts";
 import { decodeTimer } from "../companion/timers/timer.ts";
 import { withMeta } from "../companion/timers/versions.ts";
 import { eraseReplacedParts } from "./erasing.ts";
-import { initialDeadline, isMissingParts, newGroup, partIdsOf } from "./groups.ts";
+import { type Groups, initialDeadline, isMissingParts, newGroup, partIdsOf } from "./groups.ts";
 import {
   buildTimer,
   buildWaitingRecord,
@@ -32,15 +32,17 @@ import {
 } from "./new_job.ts";
 import type { PartBuilder, PartOrigin } from "./new_parts.ts";
 import { type Group, isFinal, type JobRecord } from "./record_format.ts";
-import type { Records, VersionedRecord } from "./record_store.ts";
+import type { Records, VersionedRecord, Write } from "./record_store.ts";
 import type { JobPublishOptions } from "./types.ts";
 
 export class GroupPublisher {
   readonly #client: ClientInternals;
   readonly #records: Records;
   readonly #parts: PartBuilder;
+  readonly #groups: Groups;
 
-  constructor(client: ClientInternals, records: Records, parts: PartBuilder) {
+  constructor(client: ClientInternals, records: Records, parts: PartBuilder, groups: Groups) {
+    this.#groups = groups;
     this.#parts = parts;
     this.#client = client;
     this.#records = records;
@@ -133,19 +135,36 @@ export class GroupPublisher {
         const written = await records.replace(id, existingJob, parentWrite).catch(throwWriteError);
         if (written === undefined) continue;
       }
-      // One key lets the writes be batched. Each expects no record (`{}`), so a part that an
-      // earlier publish has stored stays as it is.
-      const batchKey = {};
-      const results = await Promise.allSettled(
-        partWrites.map((write, index) => records.replace(parts[index]!.id, {}, write, batchKey)),
-      );
+      const [result] = await Promise.allSettled([this.#storeParts(id, parts, partWrites)]);
       // The job is stored, so a failure here must not fail the publish.
       if (parentWrite) await eraseReplacedParts(records, existingJob.record).catch(() => {});
-      const failure = results.find((result) => result.status === "rejected");
-      if (failure === undefined) return id;
+      if (result.status === "fulfilled") return id;
       if (options.messageId === undefined) await cancelIncompleteJob(id).catch(() => {});
-      return throwWriteError(failure.reason);
+      return throwWriteError(result.reason);
     }
+  }
+
+  /** Stores the parts that no earlier try has stored. It settles only when every write has. */
+  async #storeParts(
+    parentId: string,
+    parts: readonly PreparedMessage[],
+    writes: readonly Write[],
+  ): Promise<void> {
+    const records = this.#records;
+    // One key lets the calls be batched.
+    const batchKey = {};
+    let hasFoundRecord = false;
+    const results = await Promise.allSettled(writes.map(async (write, index) => {
+      const { id } = parts[index]!;
+      // The write expects no record (`{}`).
+      if (await records.replace(id, {}, write, batchKey) !== undefined) return;
+      hasFoundRecord = true;
+      await records.change(id, (found) => adoptPart(found, write), undefined, batchKey);
+    }));
+    const failure = results.find((result) => result.status === "rejected");
+    if (failure !== undefined) throw failure.reason;
+    // No worker counts a part that had ended before this or an earlier try adopted it.
+    if (hasFoundRecord) await this.#groups.recount(parentId);
   }
 
   /**
@@ -181,6 +200,21 @@ export class GroupPublisher {
     const body = entry ? decodeTimer(entry.data).message.body : prepared.body;
     return projectionOf(body, !entry)?.traceId ?? uuid();
   }
+}
+
+/**
+ * Returns the write for a part that already has a record, or undefined if a publisher stored that.
+ * Otherwise a failover has lost the part, and a worker that had its message has made a record that
+ * names no parent. See `lost_messages.ts`.
+ */
+function adoptPart(found: JobRecord | undefined, write: Write): Write | undefined {
+  if (found === undefined) return write;
+  if (found.parentId !== undefined) return undefined;
+  const needsMessage = found.state !== "done" && found.state !== "cancelled" && !found.group;
+  if (needsMessage) return write;
+  const { parentId, maxResultBytes } = write.record;
+  const expiresAtMs = Math.max(found.expiresAtMs, write.record.expiresAtMs);
+  return { record: { ...found, parentId, maxResultBytes, expiresAtMs } };
 }
 
 /** Returns when a parent was last renewed, or else about when it was published. */

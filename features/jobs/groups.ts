@@ -268,7 +268,8 @@ export class Groups {
         : group,
       updatedAtMs: isFinal(state) ? parent.updatedAtMs : nowMs,
     };
-    const isReadyToRun = group.ended === group.total && state === "waiting";
+    // A parent can have started and still need its timer, if a failover has undone its release.
+    const isReadyToRun = group.ended === group.total && !isFinal(state);
     if (!isReadyToRun) return { record };
     // A part on the parent's own queue has waited behind that queue's backlog, so the parent need
     // not wait again. Other parents join the tail, or slow ones would run newest first.

@@ -17,6 +17,7 @@ import type { MessageContext } from "../../runtime/api/context.ts";
 import { MAX_DELAY_MS } from "../../runtime/api/retry.ts";
 import { versionOf } from "../companion/timers/versions.ts";
 import { precedesCancel } from "./cancelling.ts";
+import { lostMessageFlag } from "./lost_messages.ts";
 import {
   type HandlerOutput,
   hasOutput,
@@ -381,6 +382,10 @@ export class JobRun implements MessageOfJob {
     const isLastProgressObsolete = progress !== undefined || change.state === "done";
     const updatedAtMs = this.#records.now();
     const cappedDelayMs = Math.ceil(Math.min(delayMs, MAX_DELAY_MS));
+    const startsJob = state === undefined || state === "failed";
+    const mayLackMessage = startsJob
+      ? lostMessageFlag(this.#records.link, this.#ctx.delivery.body)
+      : keptFields.mayLackMessage;
     const changedRecord = {
       ...keptFields,
       ...change,
@@ -389,6 +394,7 @@ export class JobRun implements MessageOfJob {
       queue,
       urn,
       progress,
+      mayLackMessage: isFinal(change.state) ? undefined : mayLackMessage,
       lastProgress: isLastProgressObsolete ? undefined : resumePoint,
       progressCreatedAt: ownProgress ? this.createdAtMs : keptFields.progressCreatedAt,
       retryAtMs: change.state === "retrying" ? updatedAtMs + cappedDelayMs : undefined,

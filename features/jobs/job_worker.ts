@@ -238,7 +238,7 @@ export class JobWorker {
   ): Promise<VersionedRecord> {
     const record = precedesExpiry(cancelled, ctx.delivery.body)
       ? { ...cancelled, expiresAtMs: this.#records.now() + UNFINISHED_RETENTION_MS }
-      : restartedRecord(ctx, cancelled, this.#records.now());
+      : restartedRecord(this.#records, ctx, cancelled);
     return this.#records.change(ctx.messageId, (current) => current ? undefined : { record }, job);
   }
 

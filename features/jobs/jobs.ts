@@ -609,8 +609,8 @@ export class Jobs {
     const records = new Records(link as Link, true);
     const publisher = new JobPublisher(this.#client, records);
     const parts = new PartBuilder(this.#client, records);
-    const groupPublisher = new GroupPublisher(this.#client, records, parts);
     const groups = new Groups(records);
+    const groupPublisher = new GroupPublisher(this.#client, records, parts, groups);
     const messageEnds = new MessageEnds(
       records.link,
       (message) => failJobOfMessage(records, groups, message, this.#retention),

@@ -11,7 +11,14 @@ import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { isUncertain } from "../companion/store/store_calls.ts";
 import { inheritedCancelTime } from "./cancelling.ts";
-import { holdsId, type JobRecord, statusOf, UNFINISHED_RETENTION_MS } from "./record_format.ts";
+import { mayLackMessage } from "./lost_messages.ts";
+import {
+  holdsId,
+  isFinal,
+  type JobRecord,
+  statusOf,
+  UNFINISHED_RETENTION_MS,
+} from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import { addMessageVersion } from "./starts.ts";
 import type { JobPublishOptions } from "./types.ts";
@@ -93,13 +100,15 @@ export function inheritedFields(
   return {
     cancelledAtMs: inheritedCancelTime(oldRecord ?? expiredCancel, prepared.body),
     spentRows: (oldRecord ?? expiredCancel)?.spentRows,
-    previous: oldRecord && prepared.messageVersion ? statusOf(prepared.id, oldRecord) : undefined,
+    previous: oldRecord && isFinal(oldRecord.state) && prepared.messageVersion
+      ? statusOf(prepared.id, oldRecord)
+      : undefined,
   };
 }
 
 /**
- * Returns true if the id is unused, or if its job has ended in a state that `restart` may replace.
- * Otherwise the publish is a duplicate.
+ * Returns true if the id is unused, if its job has ended in a state that `restart` may replace, or
+ * if a failover may have lost its message. Otherwise the publish is a duplicate.
  *
  * @throws {BabelQueueError} `invalid_option` if a job with another URN has the id; `job_cancelled`
  *   while the message of a cancelled job may still arrive, and would run too.
@@ -121,7 +130,7 @@ export function shouldStart(
     );
   }
   if (urn === undefined || urn === prepared.urn) {
-    return restart === "finished" && state === "done";
+    return mayLackMessage(record) || (restart === "finished" && state === "done");
   }
   throw new BabelQueueError(
     "invalid_option",

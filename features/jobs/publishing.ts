@@ -33,6 +33,7 @@ import type { SentMessage, StoredTimer } from "../companion/store/store.ts";
 import { isUncertain } from "../companion/store/store_calls.ts";
 import { eraseReplacedParts } from "./erasing.ts";
 import { DirectSends } from "./direct_sends.ts";
+import { mayLackMessage } from "./lost_messages.ts";
 import {
   buildTimer,
   buildWaitingRecord,
@@ -178,6 +179,7 @@ export class JobPublisher {
         // Only an earlier try of this write can have taken a generated id.
         const wasSentByEarlierTry = !start.hasGivenId &&
           (result === "conflict" || result === "unsure");
+        if (wasSentByEarlierTry) await this.#confirmEarlierTry(id, batchKey);
         if (result === "sent" || wasSentByEarlierTry) return { route };
         mayHaveStarted = result === "unsure";
       } else {
@@ -185,6 +187,15 @@ export class JobPublisher {
         if (stored !== undefined) return stored;
       }
     }
+  }
+
+  /** @throws {PublishUncertainError} unless the job with a generated id still has its message. */
+  async #confirmEarlierTry(id: string, batchKey: object | undefined): Promise<void> {
+    const text = `Cannot confirm job '${id}': the connection was lost`;
+    const { record } = await this.#records.read(id, batchKey).catch((cause) => {
+      throw new PublishUncertainError(text, { cause });
+    });
+    if (mayLackMessage(record)) throw new PublishUncertainError(text);
   }
 
   /** Writes the record of a job whose message is sent afterwards. Returns undefined for a conflict. */
@@ -251,7 +262,10 @@ export class JobPublisher {
     { prepared, route, job, timers, replaced }: UnsentJob,
     timeoutMs: number,
   ): Promise<void> {
-    if (route === "timer") return await eraseReplacedParts(this.#records, replaced).catch(() => {});
+    if (route === "timer") {
+      this.#records.link.releaser.watchIfUnserved?.(prepared.queue, timers[0]!.dueAtMs);
+      return await eraseReplacedParts(this.#records, replaced).catch(() => {});
+    }
     const { queue, id, body, headers, key } = prepared;
     const message = { queue, id, body, ...(headers && { headers }), ...(key != null && { key }) };
     await this.#directSends.send(message, job, timers[0]!, timeoutMs);

@@ -104,6 +104,8 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly previous?: JobStatus | undefined;
   /** The id of the timer in which the job's message was stored. */
   readonly timerId?: string | undefined;
+  /** True if a worker has started the job around a failover. See `lost_messages.ts`. */
+  readonly mayLackMessage?: true | undefined;
   /** For a cancelled job: true once its message is gone, so that the id may be used again. */
   readonly isDropped?: true;
   /** `created_at` of the dropped message. Only a later message with this id can be a new job. */

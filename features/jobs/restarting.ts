@@ -9,6 +9,7 @@ import type { MessageContext } from "../../runtime/api/context.ts";
 import { versionOf } from "../companion/timers/versions.ts";
 import { inheritedCancelTime } from "./cancelling.ts";
 import { eraseReplacedParts } from "./erasing.ts";
+import { lostMessageFlag } from "./lost_messages.ts";
 import { expiryOf, holdsId, type JobRecord } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import { seedIn } from "./split_messages.ts";
@@ -39,7 +40,7 @@ export async function restartIf(
   let replaced: JobRecord | undefined;
   const restarted = await records.change(ctx.messageId, (record) => {
     replaced = mayReplace(record) ? record : undefined;
-    return replaced && { record: restartedRecord(ctx, replaced, records.now()) };
+    return replaced && { record: restartedRecord(records, ctx, replaced) };
   }, job);
   await eraseReplacedParts(records, replaced);
   return restarted;
@@ -47,11 +48,18 @@ export async function restartIf(
 
 /** Returns the record of the new job. */
 export function restartedRecord(
+  records: Records,
   { queue, urn, delivery }: MessageContext,
   replaced: JobRecord,
-  updatedAtMs: number,
 ): JobRecord {
+  const updatedAtMs = records.now();
+  const mayLackMessage = lostMessageFlag(records.link, delivery.body);
   const cancelledAtMs = inheritedCancelTime(replaced, delivery.body);
   const record = { state: "waiting", attempt: 0, queue, urn, cancelledAtMs, updatedAtMs } as const;
-  return { ...record, spentRows: replaced.spentRows, expiresAtMs: expiryOf(record) };
+  return {
+    ...record,
+    mayLackMessage,
+    spentRows: replaced.spentRows,
+    expiresAtMs: expiryOf(record),
+  };
 }

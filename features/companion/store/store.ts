@@ -83,6 +83,8 @@ export interface SendingSwap extends TimerSwap {
 export interface StoreSender {
   /** Counts the disconnects of a user's client, which may then resend a write by itself. */
   countInterruptions(): number;
+  /** Returns the Unix time at which the connection last came back, perhaps to another master. */
+  lastReconnectAtMs(): number | undefined;
   /** Returns true if sending a message has the same effect as `transport.publish`. */
   accepts(transport: Transport, message: SentMessage): boolean;
   /**

@@ -83,6 +83,8 @@ export class Releaser {
   onRound: (() => void) | undefined;
   /** Called and awaited with the message and the error, before a readable timer is parked. */
   beforePark: FinalFailureListener | undefined;
+  /** Set by `UnservedQueues`. A publisher calls it for a timer that it has stored with a job. */
+  watchIfUnserved: ((queue: string, dueAtMs: number) => void) | undefined;
   readonly #calls: StoreCalls;
   readonly #host: CompanionHost;
   readonly #servedQueues: () => ReadonlyMap<string, string>;

@@ -62,6 +62,7 @@ export class UnservedQueues {
   constructor(parts: UnservedQueuesParts, store: CompanionStore) {
     this.#parts = parts;
     this.#store = store;
+    parts.releaser.watchIfUnserved = (queue, dueAtMs) => this.stored(queue, dueAtMs);
   }
 
   /** Called when the client has stored a timer for `queue`. */

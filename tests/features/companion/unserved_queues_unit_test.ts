@@ -10,6 +10,7 @@
 import assert from "node:assert/strict";
 import type { BabelQueue } from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
+import { Jobs } from "@bq/core/jobs";
 import { withOverrides } from "../../../features/testing/suite/checked_transport.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
@@ -53,6 +54,21 @@ test("a publisher sends its timers ten seconds late if no worker does, and then 
     assert.deepEqual(calls, []);
     assert.deepEqual(warningsOf(seen), []);
   }));
+
+for (const options of [{}, { messageId: "export-7" }]) {
+  const idKind = options.messageId ? "a given id" : "a generated id";
+  test(`a publisher sends a delayed job with ${idKind} if no worker does`, () =>
+    withFixture(BROKERS.redis, async ({ client, clock }) => {
+      // The publisher itself has not connected to the broker when the job is stored.
+      const { bq } = client();
+      await bq.connect();
+      await new Jobs(client().bq).publish(URN, {}, { ...options, delayMs: 5 * SECOND });
+      await clock.advance(15 * SECOND - 1);
+      assert.equal(await readyInBroker(bq), 0);
+      await clock.advance(1);
+      assert.equal(await readyInBroker(bq), 1);
+    }));
+}
 
 test("a timer that is due sooner brings the next look forward", () =>
   withFixture(BROKERS.redis, async ({ client, clock }) => {

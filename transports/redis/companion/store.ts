@@ -83,11 +83,16 @@ export abstract class ScriptStore implements CompanionStore {
   readonly processName: string | undefined = processName();
   readonly "~waitsForReplicas": boolean;
   protected readonly keys: CompanionKeys;
+  readonly #mayWaitForReplicas: boolean;
   #lastSweep: { readonly firstName: string; readonly atMs: number } | undefined;
 
-  /** @param minReplicas The number of replicas that `run` awaits after a `confirmed` call. */
-  constructor(keyPrefix: string, minReplicas: number = 0) {
-    this["~waitsForReplicas"] = minReplicas > 0;
+  /**
+   * @param minReplicas The number of replicas that `run` awaits after a `confirmed` call. With
+   *   `"default"`, it waits briefly for one if the server has any.
+   */
+  constructor(keyPrefix: string, minReplicas: number | "default" = 0) {
+    this.#mayWaitForReplicas = minReplicas !== 0;
+    this["~waitsForReplicas"] = minReplicas !== "default" && minReplicas > 0;
     this.keys = companionKeys(keyPrefix);
   }
 
@@ -195,7 +200,7 @@ export abstract class ScriptStore implements CompanionStore {
       queues,
       [
         evenIfFull ? "1" : "0",
-        this["~waitsForReplicas"] ? "1" : "0",
+        this.#mayWaitForReplicas ? "1" : "0",
         `${conditions.length}`,
         kind,
         JSON.stringify(fields),

@@ -12,7 +12,7 @@ import {
   type StoreSender,
   type StoreWarning,
 } from "@bq/core/companion";
-import { ConnectionError, type Finding, Once } from "@bq/core/transport";
+import { ConnectionError, type Finding, Once, systemClock } from "@bq/core/transport";
 import { checkServer } from "../connecting/server_checks.ts";
 import type { RedisReply, ScriptCall } from "../client.ts";
 import type { ResolvedOptions } from "../options.ts";
@@ -44,6 +44,7 @@ export class RedisCompanionStore extends ScriptStore {
   readonly #warningListeners: Set<(warning: StoreWarning) => void> = new Set();
   readonly #settingWarnings: Once = new Once();
   #session: Session | undefined;
+  #lastReconnectAtMs: number | undefined;
   #hasSent = false;
   #refusesQueues = false;
 
@@ -57,11 +58,12 @@ export class RedisCompanionStore extends ScriptStore {
     reportsWarnings: boolean,
     ownQueues?: OwnQueues,
   ) {
-    super(keyPrefix, options.minReplicas);
+    super(keyPrefix, options.minReplicas ?? "default");
     this.#options = options;
     this.#reportsWarnings = reportsWarnings;
     this["~sender"] = ownQueues && {
       countInterruptions: () => this.#session?.interruptions ?? 0,
+      lastReconnectAtMs: () => this.#lastReconnectAtMs,
       accepts: (transport, message) =>
         !this.#refusesQueues && ownQueues.accepts(transport, message),
       swapAndSend: (...args) => this.#swapAndSend(ownQueues, ...args),
@@ -128,6 +130,8 @@ export class RedisCompanionStore extends ScriptStore {
 
   #ensureSession(): Session {
     return this.#session ??= new Session(this.#options, this.keys.timers, (event) => {
+      // The first connect is not reported.
+      if (event.type === "connected") this.#lastReconnectAtMs = systemClock.now();
       if (event.type !== "warning") return;
       // A transport that never publishes cannot notice that the server refuses `WAIT`.
       const isAboutOwnSends = this.#hasSent && event.code === "promiseLimited";

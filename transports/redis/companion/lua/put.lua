@@ -2,7 +2,7 @@
 -- KEYS    after those of parts/lines.lua, the lists of the messages' queues
 -- ARGV    after the arguments of parts/lines.lua:
 --         - '1' to write even if the server is at maxmemory, else '0'
---         - '1' if the caller then waits for replicas, else '0'
+--         - '1' if the caller may then wait for replicas, else '0'
 --         - the number of conditions
 --         - their kind: 'swap' or 'replace'
 --         - a JSON array of the conditions, the timers and the groups of parts/push.lua:
@@ -107,11 +107,16 @@ local function describe(problem)
   return type(problem) == 'table' and problem.err or tostring(problem)
 end
 -- The messages go before the records, so that no record is left if the user may not push. So check
--- that the user may write records, or each try would queue a message. Redis 6.2 cannot tell.
+-- that the user may write records, or each try would queue a message.
 if #lists > 0 and redis.acl_check_cmd then
   if not (redis.acl_check_cmd('ZADD', KEYS[4], '0', '') and redis.acl_check_cmd('HSET', timers, '', '')) then
     return redis.error_reply('NOPERM this user may not run ZADD or HSET')
   end
+elseif #lists > 0 then
+  -- Redis 6.2 cannot be asked, so try both commands on the empty id, which no timer has.
+  redis.call('ZADD', KEYS[4], 'XX', '0', '')
+  redis.call('HSET', timers, '', '')
+  redis.pcall('HDEL', timers, '')
 end
 for i = 1, first - 1 do
   redis.call('SADD', queues, ARGV[i])

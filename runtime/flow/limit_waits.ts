@@ -162,15 +162,21 @@ export class LimitWaits {
     const starts = cost ?? 1;
     const earliestPacedMs = nowMs + untilStartMs -
       Math.max(0, unused - waitingAhead - starts) * stepMs;
-    const previous = this.#returnSchedules.get(name);
+    const scheduleName = this.#scheduleNameOf(active, name);
+    const previous = this.#returnSchedules.get(scheduleName);
     const pacedMs = Math.max(
       earliestPacedMs,
       previous && previous.returnMs > nowMs ? previous.pacedMs + starts * stepMs : earliestPacedMs,
     );
     const returnMs = Math.max(pacedMs, nowMs + untilStartMs);
     const resetAtMs = previous?.resetAtMs ?? -Infinity;
-    this.#returnSchedules.set(name, { pacedMs, returnMs, resetAtMs });
+    this.#returnSchedules.set(scheduleName, { pacedMs, returnMs, resetAtMs });
     return returnMs - nowMs;
+  }
+
+  /** In a fair queue, each key has its own schedule, so that none returns behind another's backlog. */
+  #scheduleNameOf({ placement: { key = "" } }: ActiveDelivery, counterName: string): string {
+    return this.#env.flow.byKey?.fair ? `${counterName}\n${key}` : counterName;
   }
 
   /**
@@ -178,8 +184,10 @@ export class LimitWaits {
    * belong to its cancelled siblings. Those keep returning for hours, and must not send a new
    * backlog away again and again. So only a job that was created after the last reset counts.
    */
-  giveUpTurns({ delivery }: ActiveDelivery, counterNames: readonly string[]): void {
-    for (const name of counterNames) {
+  giveUpTurns(active: ActiveDelivery, counterNames: readonly string[]): void {
+    const { delivery } = active;
+    for (const counterName of counterNames) {
+      const name = this.#scheduleNameOf(active, counterName);
       const schedule = this.#returnSchedules.get(name);
       if (schedule === undefined) continue;
       if ((projectionOf(delivery.body)?.createdAtMs ?? 0) <= schedule.resetAtMs) continue;

@@ -18,6 +18,8 @@ export class OpenGrants {
   /** `usualMs` is from the time of the grant, because one stall can hold up many runs together. */
   readonly #grants: WeakMap<ActiveDelivery, { readonly atMs: number; readonly usualMs: number }> =
     new WeakMap();
+  /** The delays that have cost a delivery its grant. Some messages are slow in every run. */
+  readonly #lapsedAfterMs: WeakMap<ActiveDelivery, number> = new WeakMap();
 
   constructor(clock: Clock, perMs: number) {
     this.#clock = clock;
@@ -40,6 +42,9 @@ export class OpenGrants {
     this.#grants.delete(active);
     const nowMs = this.#clock.elapsed();
     this.#delay.record(grant.atMs, nowMs);
-    return isLate(nowMs - grant.atMs - grant.usualMs, this.#perMs);
+    const usualMs = Math.max(grant.usualMs, this.#lapsedAfterMs.get(active) ?? 0);
+    if (!isLate(nowMs - grant.atMs - usualMs, this.#perMs)) return false;
+    this.#lapsedAfterMs.set(active, nowMs - grant.atMs);
+    return true;
   }
 }

@@ -37,7 +37,7 @@ import {
 import type { KeyClaims } from "./key_claims.ts";
 import { OpenGrants } from "./open_grants.ts";
 import { SharedLimit, type SharedLimitEnvironment } from "./shared_limit.ts";
-import type { SlidingWindows } from "./sliding_window.ts";
+import type { NamedLimit, SlidingWindows } from "./sliding_window.ts";
 import type { PausedGrant, RateLimitGrant } from "../api/rate_limit_store.ts";
 
 /**
@@ -45,6 +45,9 @@ import type { PausedGrant, RateLimitGrant } from "../api/rate_limit_store.ts";
  * that late must take its idempotency lock or read its job record a second time.
  */
 const LATE_CHARGE_RUN_COUNT = 100;
+
+/** A permit can take this long to change hands, in which a limit with such a period loses starts. */
+const SHORT_PERIOD_MS = 150;
 
 /** The `limit` in a paused tenant's refusal. With `perMs: 0`, its messages return all together. */
 const UNPACED_LIMIT: RateLimitOptions = { max: 1, perMs: 0, key: () => null };
@@ -198,6 +201,7 @@ export class RateLimits {
 
   /**
    * Returns how long the limits would hold back a message like this one, as far as that is known.
+   * Limits with a short period are left out.
    *
    * @param countsKeys False to leave out the limits that have a key.
    */
@@ -206,6 +210,7 @@ export class RateLimits {
     for (const counter of this.#allCounters) {
       const name = counterNameFor(counter, active);
       if (name === undefined || (counter.limit.key && !countsKeys)) continue;
+      if (counter.limit.perMs <= SHORT_PERIOD_MS) continue;
       const counterWaitMs = counter.store?.remainingWaitMs(name) ??
         this.#localCapacity(counter.limit, name).waitMs;
       waitMs = Math.max(waitMs, counterWaitMs);
@@ -386,15 +391,33 @@ export class RateLimits {
     this.openGrants?.open(deliveries);
     for (const active of this.#localCounters.length > 0 ? deliveries : []) {
       if (this.#cancelChecks.has(active)) continue;
-      const applicableLimits = this.#localCounters.flatMap((counter) => {
-        const name = counterNameFor(counter, active);
-        if (name === undefined) return [];
-        counter.turns?.forget(active, name);
-        const { max, perMs } = counter.limit;
-        return { name, max, perMs, cost: costOf(counter, active) };
-      });
-      this.#windows.reserve(active, applicableLimits);
+      for (const counter of this.#localCounters) {
+        counter.turns?.forget(active, counterNameFor(counter, active) ?? "");
+      }
+      this.#windows.reserve(active, this.#localChargesOf(active));
     }
+  }
+
+  /**
+   * Keeps room in the local limits while a store is asked, and returns the function that frees it.
+   * Otherwise several deliveries would get a shared grant for room that only one of them can have.
+   */
+  keepLocalRoom(deliveries: readonly ActiveDelivery[]): () => void {
+    const owner = {};
+    if (this.#localCounters.length > 0) {
+      const counted = deliveries.filter((active) => !this.#cancelChecks.has(active));
+      this.#windows.reserve(owner, counted.flatMap((active) => this.#localChargesOf(active)));
+    }
+    return () => this.#windows.endReservation(owner);
+  }
+
+  #localChargesOf(active: ActiveDelivery): NamedLimit[] {
+    return this.#localCounters.flatMap((counter) => {
+      const name = counterNameFor(counter, active);
+      if (name === undefined) return [];
+      const { max, perMs } = counter.limit;
+      return { name, max, perMs, cost: costOf(counter, active) };
+    });
   }
 
   /**

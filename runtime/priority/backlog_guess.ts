@@ -4,7 +4,8 @@
  *
  * A long poll never says that a queue is empty. So if requested messages take longer than a few round
  * trips, the broker is asked for a count. Once that many have arrived, or after `MAX_WAIT_MS`, the
- * queue is _drained_. The next message may be the first of a backlog, and ends that state.
+ * queue is _drained_. The next message may be the first of a backlog, and ends that state. Messages
+ * that must wait for their key do neither, or a busy key's trickle would keep slots idle for ever.
  *
  * Each wrong guess keeps slots idle until the count arrives. A steady trickle of messages would cause
  * one after another. So for a while after each, an arrival ends the drained state only if a count
@@ -40,6 +41,8 @@ interface Request {
   /** The most messages that the worker has had room for since then. */
   wanted: number;
   arrived: number;
+  /** Those of `arrived` that could take a slot. */
+  usable: number;
   /** The value of `arrived` once all that the broker last counted is here. */
   counted?: number;
   readonly timers: Deadline[];
@@ -79,19 +82,23 @@ export class BacklogGuess {
       deadlines.at(lateAtMs, () => void this.#askBroker()),
       deadlines.at(sinceMs + MAX_WAIT_MS, () => this.#giveUp()),
     ];
-    this.#request = { sinceMs, wanted: messageCount, arrived: 0, timers };
+    this.#request = { sinceMs, wanted: messageCount, arrived: 0, usable: 0, timers };
   }
 
-  arrived(messageCount: number): void {
+  /** @param heldUpCount How many of the messages must wait for their key, and so fill no slot. */
+  arrived(messageCount: number, heldUpCount: number): void {
     this.#isStarting = false;
     const nowMs = this.#env.clock.elapsed();
-    if (this.isDrained && nowMs >= this.#doubtsUntilMs) {
+    const usableCount = messageCount - heldUpCount;
+    const mayEndDrain = this.isDrained && usableCount > 0;
+    if (mayEndDrain && nowMs >= this.#doubtsUntilMs) {
       this.isDrained = false;
       this.#guessedAtMs = nowMs;
-    } else if (this.isDrained && nowMs >= this.#nextCountAtMs) void this.#checkForBacklog();
+    } else if (mayEndDrain && nowMs >= this.#nextCountAtMs) void this.#checkForBacklog();
     if (this.#request === undefined) return;
     this.#request.arrived += messageCount;
-    if (this.#request.arrived >= this.#request.wanted) this.#stopTiming();
+    this.#request.usable += usableCount;
+    if (this.#request.usable >= this.#request.wanted) this.#stopTiming();
     else if (this.#request.arrived === this.#request.counted) this.#markDrained();
   }
 

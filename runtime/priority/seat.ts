@@ -306,8 +306,8 @@ export class Seat {
     return !isWatching && !this.#isRecovering;
   }
 
-  arrived(messageCount: number): void {
-    this.#guess?.arrived(messageCount);
+  arrived(messageCount: number, heldUpCount: number): void {
+    this.#guess?.arrived(messageCount, heldUpCount);
   }
 
   /** Called after each of the worker's passes. */

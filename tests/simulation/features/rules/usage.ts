@@ -7,7 +7,7 @@
  *
  * A stretch lasts while there is no fault, the workers stay the same, and enough new messages of the
  * tenant wait to fill a cap. Those that a worker has received do not count, because only that worker
- * could start them.
+ * could start them. Nor do those that wait on the broker for their turn in one worker's own limit.
  *
  * Each tenant is judged alone, so another key's full cap excuses nothing. Only a queue that is not
  * fair may keep a tenant's messages behind those of other keys, if these overfill the look-ahead.
@@ -15,6 +15,7 @@
  * @module
  */
 
+import type { BabelQueueEvent } from "@bq/core";
 import type { DeliveryRecord } from "../broker.ts";
 import type { Client } from "../client.ts";
 import { RECOVERY_MS } from "../features.ts";
@@ -45,6 +46,8 @@ export class Usage implements Rule {
   /** The starts that still count in a rate limit. */
   #starts: Use[] = [];
   readonly #started: Set<Work> = new Set();
+  /** The messages that a worker with a limit of its own has sent away, until they are delivered. */
+  readonly #booked: Set<Work> = new Set();
   /** The samples of each tenant whose stretch was still going on at the last check. */
   #samples: Map<Tenant, Sample[]> = new Map();
   #workers: readonly Client[] = [];
@@ -52,6 +55,16 @@ export class Usage implements Rule {
 
   constructor(world: World) {
     this.#world = world;
+  }
+
+  event(_client: Client, event: BabelQueueEvent): void {
+    const { byId, settings: { limits } } = this.#world;
+    if (event.type !== "deferred" || limits.every(({ isShared }) => isShared)) return;
+    this.#booked.add(byId.get(event.messageId)!);
+  }
+
+  delivered({ work }: DeliveryRecord): void {
+    this.#booked.delete(work);
   }
 
   /** A duplicate uses a rate limit even if its handler is then skipped. */
@@ -171,7 +184,8 @@ export class Usage implements Rule {
     byUnit.delete(undefined);
     const behindInUnit = byUnit.values().flatMap((items) => items.slice(1));
     const held = this.#workers.flatMap(({ held }) => [...held.values()]);
-    const outOfReach = new Set([...behindInUnit, ...held].map(({ work }) => work));
+    const outOfReach = new Set([...behindInUnit, ...held].map(({ work }) => work))
+      .union(this.#booked);
     const unfinished = works.filter((work) =>
       work.hasArrived && !work.hasEnded && !work.isCancelled
     );

@@ -230,8 +230,8 @@ pairTest(
   },
 );
 
-pairTest("without minReplicas, a repeated job writes nothing", async (pair, client) => {
-  const jobs = new Jobs(client(redis(pair.url)));
+pairTest("with minReplicas 0, a repeated job writes nothing", async (pair, client) => {
+  const jobs = new Jobs(client(redis(pair.url, { minReplicas: 0 })));
   const changeCount = async () =>
     /rdb_changes_since_last_save:(\d+)/.exec(await pair.first.text("INFO", "persistence"))![1];
   await jobs.publish(URN, {}, { messageId: "invoice", delayMs: 3_600_000 });

@@ -111,6 +111,10 @@ export function yieldLimitOf(queue: string, order: QueueOrder): RateLimitOptions
   return { ...countingStarts, name: `${limit.name}>${queue}`, max: UNREACHABLE_MAX };
 }
 
+export function isYieldLimit({ max, name }: RateLimitOptions): boolean {
+  return max === UNREACHABLE_MAX && name?.includes(">") === true;
+}
+
 /** Returns the `perKey` that the queues in `priority` share, if it is below any `shared.perKey`. */
 export function groupPerKeyOf({ flow, order }: ResolvedQueue): number | undefined {
   const perKey = flow.byKey?.perKey ?? Infinity;

@@ -10,11 +10,12 @@
  * 4. Find out when the others will fit.
  *
  * A job may turn out to be cancelled. At its start it only looks, and it takes in a second round,
- * just before the user's code.
+ * just before the user's code. If slow plugins keep making it miss the room, it takes at its start.
  *
  * @module
  */
 
+import { isYieldLimit } from "../api/queue_options.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { CostTurns } from "./cost_turns.ts";
 import { type Counter, counterNameFor, type Refusal, type Refuse } from "./counters.ts";
@@ -23,6 +24,9 @@ import type { Room, SharedLimit } from "./shared_limit.ts";
 
 /** The wait of a delivery whose room was taken by another in the same moment. */
 const RACE_WAIT_MS = 20;
+
+/** After this many looks whose room was gone at the user's code, a job takes its cost at its start. */
+const MAX_LOOKS = 2;
 
 export interface SharedCounter extends Counter {
   readonly store: SharedLimit;
@@ -52,8 +56,10 @@ interface Charge {
 interface Candidate {
   readonly active: ActiveDelivery;
   readonly charges: Charge[];
-  /** True for a job at its start. */
+  /** True for a job that only looks at its start. */
   readonly takesLater: boolean;
+  /** True if it need not yield to the higher queues of `priority`. */
+  readonly outranks: boolean;
   /** Unset while the delivery may start. */
   obstacle?: Obstacle | undefined;
 }
@@ -72,11 +78,18 @@ interface Request {
 export class CostRounds {
   readonly #counters: readonly SharedCounter[];
   readonly #keyClaims: KeyClaims | undefined;
+  readonly #outranks: (active: ActiveDelivery) => boolean;
+  readonly #passedLooks: WeakMap<ActiveDelivery, number> = new WeakMap();
   #requests: Request[] = [];
   #isServing = false;
 
   /** @param counters Those with a key come first, so that a full key takes no turn of all keys. */
-  constructor(counters: readonly SharedCounter[], keyClaims: KeyClaims | undefined) {
+  constructor(
+    counters: readonly SharedCounter[],
+    keyClaims: KeyClaims | undefined,
+    outranks: (active: ActiveDelivery) => boolean,
+  ) {
+    this.#outranks = outranks;
     this.#counters = counters;
     this.#keyClaims = keyClaims;
   }
@@ -126,13 +139,21 @@ export class CostRounds {
     const names = this.#counters.map((counter) => counterNameFor(counter, active));
     const isJobAtStart = active.placement.mayBeCancelled === true && !active.isAtWork;
     const hasCost = this.#counters.some(({ turns }, index) => turns && names[index] !== undefined);
-    const candidate: Candidate = { active, charges: [], takesLater: isJobAtStart && hasCost };
+    const mayOnlyLook = isJobAtStart && hasCost;
     // A job that holds up others skips a look now and then, so that its run can notice a cancel.
-    const skipsLook = candidate.takesLater &&
+    const skipsLook = mayOnlyLook &&
       this.#counters.some(({ turns }, index) => turns?.isDueForCheck(active, names[index] ?? ""));
+    const takesLater = skipsLook ||
+      (mayOnlyLook && (this.#passedLooks.get(active) ?? 0) < MAX_LOOKS);
+    const candidate: Candidate = {
+      active,
+      charges: [],
+      takesLater,
+      outranks: this.#outranks(active),
+    };
     for (const [index, counter] of skipsLook ? [] : this.#counters.entries()) {
       const name = names[index];
-      if (name === undefined) continue;
+      if (name === undefined || (candidate.outranks && isYieldLimit(counter.limit))) continue;
       const account: Account = accounts.get(`${index} ${name}`) ??
         { counter, name, charges: [], room: 0, claimedMs: 0, looks: new Map() };
       accounts.set(`${index} ${name}`, account);
@@ -148,8 +169,10 @@ export class CostRounds {
     const claimedMs = limit.key && this.#keyClaims?.claimedInStoreMs(name, store);
     if (claimedMs) account.claimedMs = await claimedMs;
     // A delivery that is known to wait for a claim or a turn needs no answer.
-    const asking = charges.filter(({ candidate }) => !turns?.turnWaitMs(candidate.active, name));
-    if (account.claimedMs > 0 || asking.length === 0) return;
+    const asking = charges.filter(({ candidate: { active, outranks } }) =>
+      (account.claimedMs === 0 || outranks) && !turns?.turnWaitMs(active, name)
+    );
+    if (asking.length === 0) return;
     const [{ room }] = await Promise.all([
       lookFor(asking.reduce((a, b) => b.cost < a.cost ? b : a)),
       turns?.readTurns(asking.map(({ candidate }) => candidate.active), name),
@@ -166,11 +189,16 @@ export class CostRounds {
       else if (obstacle) onRefused(active, await refusalOf(obstacle));
       else {
         granted.push(active);
-        if (takesLater) active.chargePoint = "atUserCode";
+        if (takesLater) this.#postponeTake(active, charges.length > 0);
         else for (const { account } of charges) account.counter.turns?.forget(active, account.name);
       }
     }
     resolve(granted);
+  }
+
+  #postponeTake(active: ActiveDelivery, hasLooked: boolean): void {
+    active.chargePoint = "atUserCode";
+    if (hasLooked) this.#passedLooks.set(active, (this.#passedLooks.get(active) ?? 0) + 1);
   }
 }
 
@@ -186,10 +214,10 @@ function choose(candidates: readonly Candidate[]): void {
   }
 }
 
-function findObstacle({ active, charges }: Candidate): Obstacle | undefined {
+function findObstacle({ active, charges, outranks }: Candidate): Obstacle | undefined {
   for (const charge of charges) {
     const { account: { counter: { turns }, name, room, claimedMs }, cost } = charge;
-    if (claimedMs > 0) return { refusal: plainRefusalOf(charge, claimedMs) };
+    if (claimedMs > 0 && !outranks) return { refusal: plainRefusalOf(charge, claimedMs) };
     const turnMs = turns?.turnWaitMs(active, name) ?? 0;
     if (turnMs > 0) return { refusal: turns!.refuseForTurn(active, name, turnMs) };
     if (cost > room) return { lacking: charge };

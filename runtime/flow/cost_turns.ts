@@ -121,9 +121,13 @@ export class CostTurns {
     return this.promisedAtMs(active, name) <= this.#clock.elapsed();
   }
 
+  holdsTurn(active: ActiveDelivery, name: string): boolean {
+    return this.#promiseOf(active, name)?.checkedAtMs !== undefined;
+  }
+
   /** Returns true if a delivery has taken the turn, or is large and takes it at its next try. */
   hasTakenTurn(active: ActiveDelivery, name: string): boolean {
-    return this.#promiseOf(active, name)?.checkedAtMs !== undefined ||
+    return this.holdsTurn(active, name) ||
       (this.#isLarge(active) && this.isOvertaken(active, name));
   }
 

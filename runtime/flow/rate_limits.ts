@@ -22,6 +22,7 @@
 
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
+import { isYieldLimit } from "../api/queue_options.ts";
 import { CostRounds, type SharedCounter } from "./cost_rounds.ts";
 import { CostTurns } from "./cost_turns.ts";
 import {
@@ -112,7 +113,9 @@ export class RateLimits {
     // A message whose own key is full must not take the turn of a limit for all keys.
     if (this.#costCounters.length > 0) this.#localCounters.sort(keyedFirst);
     const hasSharedCost = this.#sharedCounters.some(({ turns }) => turns);
-    this.#rounds = hasSharedCost ? new CostRounds(this.#sharedCounters, keyClaims) : undefined;
+    this.#rounds = hasSharedCost
+      ? new CostRounds(this.#sharedCounters, keyClaims, this.#outranks)
+      : undefined;
     const sharedPeriodsMs = this.#sharedCounters.map(({ limit }) => limit.perMs);
     if (this.asksStore) this.openGrants = new OpenGrants(env.clock, Math.min(...sharedPeriodsMs));
   }
@@ -191,6 +194,15 @@ export class RateLimits {
       counter.turns.hasTakenTurn(active, counterNameFor(counter, active) ?? "")
     );
   }
+
+  /**
+   * Returns true if a delivery need not yield to the higher queues of a strict `priority`, because it
+   * holds a turn. They wait for that turn, so yielding would only make them wait for another.
+   */
+  readonly #outranks = (active: ActiveDelivery): boolean =>
+    this.#costCounters.some((counter) =>
+      counter.turns.holdsTurn(active, counterNameFor(counter, active) ?? "")
+    );
 
   /** Called when a delivery leaves the worker until a booked time. */
   forgetPromises(active: ActiveDelivery): void {
@@ -340,7 +352,10 @@ export class RateLimits {
     const refused = new Set<ActiveDelivery>();
     for (const counter of this.#sharedCounters) {
       const { limit, store } = counter;
-      const groups = [...groupByCounterName(counter, deliveriesToCharge, refused)];
+      const asking = isYieldLimit(limit)
+        ? deliveriesToCharge.filter((active) => !this.#outranks(active))
+        : deliveriesToCharge;
+      const groups = [...groupByCounterName(counter, asking, refused)];
       const grants = await Promise.all(
         groups.map(([name, { length }]) => this.#takeUnlessClaimed(counter, name, length)),
       );
@@ -491,7 +506,8 @@ export class RateLimits {
         const refusal = name === undefined ? undefined : this.#refusalByPause(counter, name);
         const cost = costOf(counter, active);
         // A pause that this worker knows of stops a free message too. A claim concerns only the quota.
-        if (refusal === undefined || (cost === 0 && !refusal.isPause)) continue;
+        if (refusal === undefined) continue;
+        if (!refusal.isPause && (cost === 0 || this.#outranks(active))) continue;
         refused.add(active);
         onRefused(active, counter.limit.cost ? { ...refusal, cost } : refusal);
       }

@@ -172,9 +172,7 @@ class Trial {
     const tenant = kind === "cheap" ? chance.between(1, 3) : 0;
     const data = { n, key: n % Math.max(1, keys), tenant, tokens };
     const hasTwoQueues = order === "strict" || order === "weights";
-    const anyQueue = hasTwoQueues ? chance.pick(["high", "low"]) : "default";
-    // A strict order promises a lower queue nothing while the higher one has work.
-    const queue = kind === "costly" && order === "strict" ? "high" : anyQueue;
+    const queue = hasTwoQueues ? chance.pick(["high", "low"]) : "default";
     if (this.#jobs) await this.#jobs.publish(URN, data, { queue });
     else await this.#publisher.publish(URN, data, { queue });
     return n;

@@ -89,3 +89,23 @@ Deno.test("messages that wait for their cost are not requeued for a lack of slot
   assert.equal(runs, 6);
   assert.deepEqual(events.filter((type) => type === "returned"), []);
 });
+
+Deno.test("a job that a plugin holds up in every run gets its shared cost under a backlog", async () => {
+  const clock = fakeClock();
+  const bq = new BabelQueue(memory(), { companion: true, clock, onEvent() {} });
+  const started: unknown[] = [];
+  const jobs = new Jobs(bq).handle(CALL, ({ n }) => void started.push(n));
+  for (let n = 0; n < 100; n++) await jobs.publish(CALL, { n, tokens: 1 });
+  bq.use({ name: "slow", check: (_, { n }) => clock.sleep(n === 15 ? 600 : 2) });
+
+  const running = bq.run({
+    concurrency: 10,
+    rateLimit: { max: 5, perMs: 1_000, cost, shared: true },
+  });
+  for (let step = 0; step < 500; step++) await clock.advance(50);
+  await bq.close();
+  await running;
+
+  assert.equal(started.length, 100);
+  assert.ok(started.indexOf(15) < 50, `the slow job was number ${started.indexOf(15)}`);
+});

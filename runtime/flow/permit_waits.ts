@@ -198,13 +198,17 @@ export class PermitWaits {
     const { holder } = this;
     if (holder === undefined) return;
     const mayStart = this.#owner.mayStart();
+    const isSpent = this.#owner.isSpent();
+    // A spent worker asks for no total permit, so its deliveries would hold their keys' in vain.
+    const mayAdmit = mayStart && !(isSpent && this.#caps.max !== undefined);
     for (const active of this.#admitted) {
       const { batchRoute, key } = active.placement;
-      if (!mayStart || this.#mustGiveUpPermits(active)) this.#takeBack(active);
+      const mayKeep = isSingle(active) ? mayAdmit : mayStart;
+      if (!mayKeep || this.#mustGiveUpPermits(active)) this.#takeBack(active);
       else if (batchRoute && this.#isKeyNeededElsewhere(key!)) this.#backlog.closeBatches();
     }
     const demand = new Map<CapKey, number>();
-    if (mayStart) this.#admitWaiting(demand);
+    if (mayAdmit) this.#admitWaiting(demand);
     this.expectedCount = 0;
     for (const active of this.#waiting) {
       if (!holder.isFull(this.#missingCap(active)!)) this.expectedCount++;
@@ -217,7 +221,7 @@ export class PermitWaits {
     for (const key of mayStart && this.#hasGroupKeyCap ? this.#backlog.keysAboutToAdvance() : []) {
       demand.set(key, (demand.get(key) ?? 0) + 1);
     }
-    holder.want(this.#owner.isSpent() ? new Map() : demand, this.#leaseMs);
+    holder.want(isSpent ? new Map() : demand, this.#leaseMs);
     this.#watchStarvation();
   }
 

@@ -250,13 +250,19 @@ export class RateLimits {
     return pending.length > 0;
   }
 
-  /** Returns the deliveries that the local limits and the key pauses allow. It counts nothing. */
+  /**
+   * Returns the deliveries that the local limits and the key pauses allow. It counts nothing.
+   *
+   * @param hasGrants True once the shared limits have granted the starts, which a higher queue's
+   *   claim would then only waste.
+   */
   filterByLocalLimits(
     deliveries: readonly ActiveDelivery[],
     onRefused: Refuse,
+    hasGrants: boolean = false,
   ): readonly ActiveDelivery[] {
     const refused = new Set<ActiveDelivery>();
-    if (this.#windows.hasPauses) this.#refusePaused(deliveries, refused, onRefused);
+    if (this.#windows.hasPauses) this.#refusePaused(deliveries, refused, onRefused, hasGrants);
     const counted = this.#costCounters.length === 0
       ? deliveries
       : deliveries.filter((active) => refused.has(active) || !this.#checksForCancel(active));
@@ -490,6 +496,7 @@ export class RateLimits {
     deliveries: readonly ActiveDelivery[],
     refused: Set<ActiveDelivery>,
     onRefused: Refuse,
+    hasGrants: boolean,
   ): void {
     for (const active of deliveries) {
       const { placement: { key }, finalFailure } = active;
@@ -507,7 +514,7 @@ export class RateLimits {
         const cost = costOf(counter, active);
         // A pause that this worker knows of stops a free message too. A claim concerns only the quota.
         if (refusal === undefined) continue;
-        if (!refusal.isPause && (cost === 0 || this.#outranks(active))) continue;
+        if (!refusal.isPause && (cost === 0 || hasGrants || this.#outranks(active))) continue;
         refused.add(active);
         onRefused(active, counter.limit.cost ? { ...refusal, cost } : refusal);
       }

@@ -10,7 +10,8 @@
  * could start them. Nor do those that wait on the broker for their turn in one worker's own limit.
  *
  * Each tenant is judged alone, so another key's full cap excuses nothing. Only a queue that is not
- * fair may keep a tenant's messages behind those of other keys, if these overfill the look-ahead.
+ * fair may keep a tenant's messages behind those of other keys, if these overfill the look-ahead
+ * or the workers' limit on waiting bytes.
  *
  * @module
  */
@@ -22,6 +23,7 @@ import { RECOVERY_MS } from "../features.ts";
 import { LONG_BACKLOG_TENANTS } from "../priority.ts";
 import type { Tenant, Work } from "../work.ts";
 import type { HandlerCall, Limit, Rule, World } from "../world.ts";
+import { MAX_WAITING_BYTES } from "./memory.ts";
 import { KEYED_LIMIT_LOOK_AHEAD } from "./progress.ts";
 
 const MIN_USAGE = 0.9;
@@ -190,12 +192,22 @@ export class Usage implements Rule {
       work.hasArrived && !work.hasEnded && !work.isCancelled
     );
     const waiting = Map.groupBy(unfinished, ({ queue }) => queue).values()
+      .filter((all) => isFair || this.#hasRoomInBytes(all[0]!.queue))
       .flatMap((all) => isFair || !limitsKeys ? all : withinLookAhead(all, perKey?.lookAhead))
       .filter((work) => this.#isNew(work) && !outOfReach.has(work) && (isFair || !work.isInLine));
     const slots = concurrency * this.#workers.length;
     const minCount = Math.min(this.#capOf("max"), this.#capOf("perKey"), slots);
     return [...Map.groupBy(waiting, ({ tenant }) => tenant)]
       .filter(([, backlog]) => backlog.length >= minCount).map(([tenant]) => tenant);
+  }
+
+  #hasRoomInBytes(queue: string | undefined): boolean {
+    return this.#workers.some(({ held }) => {
+      const waiting = held.values().filter(({ work, isRunning }) =>
+        work.queue === queue && !isRunning
+      );
+      return waiting.reduce((sum, { work }) => sum + work.bytes, 0) < MAX_WAITING_BYTES;
+    });
   }
 
   /** True if the message has yet to run, and will then reach its handler. */

@@ -58,6 +58,12 @@ interface PromisedStart {
   yieldsUntilMs?: number;
 }
 
+interface LargeTurn {
+  readonly promise: PromisedStart;
+  readonly promisedAtMs: number;
+  readonly untilMs: number;
+}
+
 /** The turns of one limit with a cost, as one queue sees them. Times are by `Clock.elapsed`. */
 export class CostTurns {
   /** A moving average of the costs above 0. It starts low, so a first large message is costly. */
@@ -68,7 +74,7 @@ export class CostTurns {
   readonly #store: SharedLimit | undefined;
   readonly #promises: Map<string, PromisedStart> = new BoundedMap(MAX_REMEMBERED);
   /** By name, the oldest large message that has the turn. Even overtaken ones wait for it here. */
-  readonly #largeTurns: Map<string, { promisedAtMs: number; untilMs: number }> = new BoundedMap(
+  readonly #largeTurns: Map<string, LargeTurn> = new BoundedMap(
     MAX_REMEMBERED,
   );
   readonly #inMean: WeakSet<ActiveDelivery> = new WeakSet();
@@ -121,14 +127,20 @@ export class CostTurns {
     return this.promisedAtMs(active, name) <= this.#clock.elapsed();
   }
 
-  holdsTurn(active: ActiveDelivery, name: string): boolean {
-    return this.#promiseOf(active, name)?.checkedAtMs !== undefined;
-  }
-
   /** Returns true if a delivery has taken the turn, or is large and takes it at its next try. */
   hasTakenTurn(active: ActiveDelivery, name: string): boolean {
-    return this.holdsTurn(active, name) ||
+    return this.#promiseOf(active, name)?.checkedAtMs !== undefined ||
       (this.#isLarge(active) && this.isOvertaken(active, name));
+  }
+
+  /**
+   * Returns true if a delivery ignores the claims of higher queues, which are waiting for its turn.
+   * Of a backlog of equally large messages, only one does, or all would pass those queues.
+   */
+  outranks(active: ActiveDelivery, name: string): boolean {
+    if (!this.#isLarge(active) || !this.isOvertaken(active, name)) return false;
+    return this.#isCostly(active) ||
+      this.#largeTurns.get(name)?.promise === this.#promiseOf(active, name);
   }
 
   /** Returns true once for each renewal of a delivery's turn, so that it can check for a cancel. */
@@ -177,6 +189,10 @@ export class CostTurns {
     return costOf(this.#counter, active) > LARGE_FRACTION * this.#counter.limit.max;
   }
 
+  #isCostly(active: ActiveDelivery): boolean {
+    return costOf(this.#counter, active) > COSTLY_FACTOR * this.meanCost;
+  }
+
   /** Refuses a delivery because another message has the turn for `waitMs`. */
   refuseForTurn(active: ActiveDelivery, name: string, waitMs: number): Refusal {
     const patienceMs = PERIODS_BEHIND_A_TURN * this.#counter.limit.perMs;
@@ -211,7 +227,9 @@ export class CostTurns {
     const large = this.#largeTurns.get(name);
     const isOldest = !large || large.untilMs <= nowMs || promise.atMs <= large.promisedAtMs;
     const isLarge = this.#isLarge(active);
-    if (isOldest && isLarge) this.#largeTurns.set(name, { promisedAtMs: promise.atMs, untilMs });
+    if (isOldest && isLarge) {
+      this.#largeTurns.set(name, { promise, promisedAtMs: promise.atMs, untilMs });
+    }
     for (const turnName of [turnNameOf(name), ...isLarge ? [largeTurnNameOf(name)] : []]) {
       // The grace covers an extension this small, so it is not worth a call.
       if (forMs - this.#windows.pausedMs(turnName, nowMs) < graceMs / 2) continue;
@@ -224,7 +242,7 @@ export class CostTurns {
     const { limit } = this.#counter;
     const nowMs = this.#clock.elapsed();
     const cost = costOf(this.#counter, active);
-    const isCostly = cost > COSTLY_FACTOR * this.meanCost;
+    const isCostly = this.#isCostly(active);
     if (!isCostly) {
       const wasClosed = nowMs < this.#closedUntilMs;
       this.#closedUntilMs = Math.min(wasClosed ? this.#closedUntilMs : Infinity, nowMs + waitMs);

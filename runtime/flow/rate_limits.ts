@@ -114,7 +114,7 @@ export class RateLimits {
     if (this.#costCounters.length > 0) this.#localCounters.sort(keyedFirst);
     const hasSharedCost = this.#sharedCounters.some(({ turns }) => turns);
     this.#rounds = hasSharedCost
-      ? new CostRounds(this.#sharedCounters, keyClaims, this.#outranks)
+      ? new CostRounds(this.#sharedCounters, keyClaims, (active) => this.#outranks(active))
       : undefined;
     const sharedPeriodsMs = this.#sharedCounters.map(({ limit }) => limit.perMs);
     if (this.asksStore) this.openGrants = new OpenGrants(env.clock, Math.min(...sharedPeriodsMs));
@@ -195,14 +195,11 @@ export class RateLimits {
     );
   }
 
-  /**
-   * Returns true if a delivery need not yield to the higher queues of a strict `priority`, because it
-   * holds a turn. They wait for that turn, so yielding would only make them wait for another.
-   */
-  readonly #outranks = (active: ActiveDelivery): boolean =>
-    this.#costCounters.some((counter) =>
-      counter.turns.holdsTurn(active, counterNameFor(counter, active) ?? "")
+  #outranks(active: ActiveDelivery): boolean {
+    return this.#costCounters.some((counter) =>
+      counter.turns.outranks(active, counterNameFor(counter, active) ?? "")
     );
+  }
 
   /** Called when a delivery leaves the worker until a booked time. */
   forgetPromises(active: ActiveDelivery): void {

@@ -94,7 +94,7 @@ export class RateClaim {
    *   are messages unless it has a `cost`.
    * @param waitMs The time until the limit admits a start again.
    */
-  pauseOtherWorkers(lackingCount: number, waitMs: number): void {
+  pauseOtherWorkers(lackingCount: number, waitMs: number, meanRunMs: number): void {
     const { queue, clock, companion } = this.#env;
     const limit = yieldLimitOf(queue, this.#order);
     if (limit === undefined) return;
@@ -103,7 +103,9 @@ export class RateClaim {
     // Extending the pause by less is not worth a call, so each pause is that much longer.
     const minGainMs = Math.min(MAX_PAUSE_MS, perMs) / 10;
     const neededMs = waitMs + lackingCount * perMs / max + minGainMs;
-    const forMs = Math.ceil(Math.min(MAX_PAUSE_MS, perMs, neededMs));
+    // The queue renews the pause after the wait, or when a handler ends, if it still has messages.
+    const untilRenewalMs = waitMs + 2 * meanRunMs + 2 * minGainMs;
+    const forMs = Math.ceil(Math.min(MAX_PAUSE_MS, perMs, neededMs, untilRenewalMs));
     if (nowMs + forMs < this.#pausedUntilMs + minGainMs) return;
     this.#pausedUntilMs = nowMs + forMs;
     const store = limit.shared ? rateLimitStoreOf(companion!) : limit.store;

@@ -34,6 +34,9 @@ import { RateClaim } from "./rate_claim.ts";
 /** How long a worker keeps messages, or an open receive, for which other queues leave no slot. */
 const MAX_HELD_MS = 1_000;
 
+/** The same at most, for a message with a large cost. */
+const MAX_LARGE_HELD_MS = 60_000;
+
 /** A queue that must leave starts to others looks this often in a period whether there are more. */
 const LOOKS_PER_PERIOD = 20;
 const MIN_LOOK_INTERVAL_MS = 20;
@@ -297,11 +300,18 @@ export class Seat {
     return this.#owner.ownSlots() > 0 && (this.freeSlots <= 0 || isBehindClaims);
   }
 
+  /** True if every slot has been busy for a period of the rate limits, or `MAX_LARGE_HELD_MS`. */
+  get #outlastsPeriod(): boolean {
+    const periodMs = Math.max(...this.#env.flow.rateLimits.map(({ perMs }) => perMs));
+    const busyMs = this.#env.clock.elapsed() - this.#group.startedAtMs;
+    return this.freeSlots <= 0 && busyMs >= Math.min(periodMs, MAX_LARGE_HELD_MS);
+  }
+
   /** True if the worker should requeue what it holds and unsubscribe, until it has room again. */
   get mustLetGo(): boolean {
     if (this.#env.clock.elapsed() - this.#heldSinceMs < MAX_HELD_MS) return false;
     // In another worker, a large cost would have to wait for its turn from the beginning.
-    if (this.freeSlots > 0 && this.#owner.gate.limits?.hasLargeWaiting) return false;
+    if (this.#owner.gate.limits?.hasLargeWaiting && !this.#outlastsPeriod) return false;
     const isWatching = this.#owner.backlog().readyRuns === 0 && this.runsToReceive > 0;
     return !isWatching && !this.#isRecovering;
   }
@@ -355,7 +365,8 @@ export class Seat {
     if (left > 0 && limits.refresh(lookMs)) return;
     // The limit's wait ends with the first of the lacking starts.
     const laterCount = waitMs > 0 ? lackingCount - 1 : lackingCount;
-    this.#rateClaim.pauseOtherWorkers(laterCount * limits.meanCostOf(limit), waitMs);
+    const { meanRunMs = Infinity } = this.#owner.prefetch();
+    this.#rateClaim.pauseOtherWorkers(laterCount * limits.meanCostOf(limit), waitMs, meanRunMs);
   }
 
   /** The limit regains starts as time passes, and no event tells of that while it has some left. */

@@ -49,7 +49,8 @@ function mustYieldMessages({ env, receivers, manager, seat }: WorkerParts): bool
  *
  * @returns The number of waiting deliveries if they should be requeued for that reason, else 0.
  */
-function checkExcessPrefetch({ env, gate, manager, seat }: WorkerParts, nowMs: number): number {
+function checkExcessPrefetch(parts: WorkerParts, nowMs: number): number {
+  const { env, gate, manager, seat } = parts;
   const { prefetch, backlog, waitingCount: waiting, window } = manager;
   // Deliveries that wait for their cost are `ready` together at each try, but do not lack a slot.
   const awaitingSlot = backlog.awaitingSlot.filter((active) =>
@@ -57,8 +58,8 @@ function checkExcessPrefetch({ env, gate, manager, seat }: WorkerParts, nowMs: n
   );
   const isShortOfSlots = awaitingSlot.length > window.maxAwaitingSlot && gate.mayStart &&
     !backlog.permits?.isTotalFull && !seat?.isHeldBack;
-  const hasExcess = isShortOfSlots &&
-    nowMs - awaitingSlot[0]!.arrivedAtMs >= MAX_PREFETCH_WAIT_MS;
+  const hasExcess = (isShortOfSlots &&
+    nowMs - awaitingSlot[0]!.arrivedAtMs >= MAX_PREFETCH_WAIT_MS) || isHoardingCosts(parts);
   // The frequent checks can end once excess is found, or when nothing waits for a slot.
   if (hasExcess || awaitingSlot.length === 0) prefetch.resetWasUsed();
 
@@ -66,4 +67,17 @@ function checkExcessPrefetch({ env, gate, manager, seat }: WorkerParts, nowMs: n
   const mayRequeue = env.choices.excessPrefetch === "requeue" && !isFixedByUser;
   // A requeue is useless while a handler keeps a Pulsar consumer open.
   return hasExcess && mayRequeue && !manager.pinsSubscription() ? waiting : 0;
+}
+
+/**
+ * In a strict `priority`, a key's refused messages stay in the worker, to keep the key from the lower
+ * queues. Returns true if the limit now admits more of them than this worker's slots can run soon.
+ */
+function isHoardingCosts({ env: { flow }, gate, manager }: WorkerParts): boolean {
+  const isAtRisk = flow.strictOrder !== undefined && flow.byKey?.perKey === undefined &&
+    flow.rateLimits.some(({ cost, key, shared, store }) => cost && key && (shared || store));
+  // In another worker, a large cost would have to wait for its turn from the beginning.
+  if (!isAtRisk || manager.ownSlots() > 0 || gate.limits!.hasLargeWaiting) return false;
+  const rounds = Math.floor(manager.backlog.awaitingSlot.length / flow.concurrency);
+  return rounds > 1 && rounds * (manager.prefetch.meanRunMs ?? 0) >= MAX_PREFETCH_WAIT_MS;
 }

@@ -135,12 +135,11 @@ export class CostTurns {
 
   /**
    * Returns true if a delivery ignores the claims of higher queues, which are waiting for its turn.
-   * Of a backlog of equally large messages, only one does, or all would pass those queues.
+   * Only the holder of the large turn does, or a whole backlog could pass those queues.
    */
   outranks(active: ActiveDelivery, name: string): boolean {
     if (!this.#isLarge(active) || !this.isOvertaken(active, name)) return false;
-    return this.#isCostly(active) ||
-      this.#largeTurns.get(name)?.promise === this.#promiseOf(active, name);
+    return this.#largeTurns.get(name)?.promise === this.#promiseOf(active, name);
   }
 
   /** Returns true once for each renewal of a delivery's turn, so that it can check for a cancel. */
@@ -187,10 +186,6 @@ export class CostTurns {
 
   #isLarge(active: ActiveDelivery): boolean {
     return costOf(this.#counter, active) > LARGE_FRACTION * this.#counter.limit.max;
-  }
-
-  #isCostly(active: ActiveDelivery): boolean {
-    return costOf(this.#counter, active) > COSTLY_FACTOR * this.meanCost;
   }
 
   /** Refuses a delivery because another message has the turn for `waitMs`. */
@@ -242,7 +237,7 @@ export class CostTurns {
     const { limit } = this.#counter;
     const nowMs = this.#clock.elapsed();
     const cost = costOf(this.#counter, active);
-    const isCostly = this.#isCostly(active);
+    const isCostly = cost > COSTLY_FACTOR * this.meanCost;
     if (!isCostly) {
       const wasClosed = nowMs < this.#closedUntilMs;
       this.#closedUntilMs = Math.min(wasClosed ? this.#closedUntilMs : Infinity, nowMs + waitMs);

@@ -70,6 +70,8 @@ export class LimitWaits {
   readonly #keptAsEvidence: Set<ActiveDelivery> = new Set();
   readonly #waitingSinceMs: WeakMap<ActiveDelivery, number> = new WeakMap();
   readonly #returnSchedules: Map<string, ReturnSchedule> = new BoundedMap(MAX_RETURN_SCHEDULES);
+  /** For a fair queue, the names of each counter's schedules that may still be in use. */
+  readonly #schedulesByCounter: Map<string, Set<string>> = new BoundedMap(MAX_RETURN_SCHEDULES);
 
   /** @param tryAgain Gets a group's deliveries when their wait is over, and must `remove` them. */
   constructor(env: DeliveryEnvironment, tryAgain: (deliveries: ActiveDelivery[]) => void) {
@@ -150,7 +152,8 @@ export class LimitWaits {
     const untilStartMs = waitMs + Math.floor(waitingAhead / max) * perMs;
     // A short wait stays here, unless the worker is full and needs the room for other keys.
     // In a strict `priority`, the deliveries that wait here keep their key from the lower queues.
-    const hasEnoughOfKey = refusal.shortage !== undefined && !this.#env.flow.strictOrder &&
+    const hasEnoughOfKey = active.placement.limitCosts !== undefined &&
+      !this.#env.flow.strictOrder &&
       waitingAhead > LARGE_FRACTION * max;
     const makesRoom = keyOf !== undefined && (isFull || hasEnoughOfKey);
     if (waitedMs + untilStartMs <= maxLocalDelayMs && !makesRoom) return undefined;
@@ -164,14 +167,33 @@ export class LimitWaits {
       Math.max(0, unused - waitingAhead - starts) * stepMs;
     const scheduleName = this.#scheduleNameOf(active, name);
     const previous = this.#returnSchedules.get(scheduleName);
+    // The keys of a fair queue take turns, so each gets only its part of the limit's pace.
+    const otherKeys = this.#countOtherKeysAway(name, scheduleName);
     const pacedMs = Math.max(
       earliestPacedMs,
-      previous && previous.returnMs > nowMs ? previous.pacedMs + starts * stepMs : earliestPacedMs,
+      previous && previous.returnMs > nowMs
+        ? previous.pacedMs + (otherKeys + 1) * starts * stepMs
+        : earliestPacedMs + otherKeys * starts * stepMs,
     );
     const returnMs = Math.max(pacedMs, nowMs + untilStartMs);
     const resetAtMs = previous?.resetAtMs ?? -Infinity;
     this.#returnSchedules.set(scheduleName, { pacedMs, returnMs, resetAtMs });
     return returnMs - nowMs;
+  }
+
+  /** Notes that a schedule is in use, and returns how many others of the counter are. */
+  #countOtherKeysAway(counterName: string, scheduleName: string): number {
+    if (scheduleName === counterName) return 0;
+    const names = this.#schedulesByCounter.get(counterName) ?? new Set();
+    this.#schedulesByCounter.set(counterName, names);
+    names.delete(scheduleName);
+    const nowMs = this.#env.clock.elapsed();
+    // Checking two for each one added drops the ended schedules in constant time.
+    for (const name of names.values().take(2).toArray()) {
+      names.delete(name);
+      if ((this.#returnSchedules.get(name)?.returnMs ?? nowMs) > nowMs) names.add(name);
+    }
+    return names.add(scheduleName).size - 1;
   }
 
   /** In a fair queue, each key has its own schedule, so that none returns behind another's backlog. */

@@ -365,7 +365,10 @@ export class Seat {
     if (left > 0 && limits.refresh(lookMs)) return;
     // The limit's wait ends with the first of the lacking starts.
     const laterCount = waitMs > 0 ? lackingCount - 1 : lackingCount;
-    const { meanRunMs = Infinity } = this.#owner.prefetch();
+    // A message that waits for its key will need its start, however long the run ahead of it takes.
+    const { heldUp, limitWaits } = this.#owner.backlog();
+    const isHeldUp = heldUp > limitWaits.size;
+    const meanRunMs = isHeldUp ? Infinity : this.#owner.prefetch().meanRunMs ?? Infinity;
     this.#rateClaim.pauseOtherWorkers(laterCount * limits.meanCostOf(limit), waitMs, meanRunMs);
   }
 

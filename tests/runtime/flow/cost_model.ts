@@ -232,10 +232,13 @@ function tokensOf(starts: readonly Start[]): number {
 async function runBacklog(scenario: Scenario, fleet: Fleet, violations: string[]): Promise<number> {
   const { perMs, maxTokens, maxRequests = Infinity } = scenario;
   const trial = new Trial(scenario, fleet);
-  for (let n = 0; n < (MEASURED_PERIODS + 1.5) * trial.perPeriod; n++) await trial.publish("cheap");
+  // In a new fair queue, idle workers take up to a second to find what another has moved to the line.
+  const firstPeriod = scenario.order === "fair" && perMs <= 1_000 ? 1 : 0;
+  const endPeriod = firstPeriod + MEASURED_PERIODS;
+  for (let n = 0; n < (endPeriod + 1.5) * trial.perPeriod; n++) await trial.publish("cheap");
   trial.startWorkers();
   violations.push(...(await trial.finish()).map((text) => `backlog: ${text}`));
-  const starts = startsBetween(trial.starts, 0, MEASURED_PERIODS * perMs);
+  const starts = startsBetween(trial.starts, firstPeriod * perMs, endPeriod * perMs);
   const quotas = Math.max(tokensOf(starts) / maxTokens, starts.length / maxRequests);
   const used = quotas / (MEASURED_PERIODS * trial.counters);
   if (used < 0.9) violations.push(`backlog: ${(100 * used).toFixed(1)} % of the quota was used`);

@@ -182,11 +182,16 @@ export class CostRounds {
 
   async #answer({ onRefused, resolve }: Request, candidates: readonly Candidate[]): Promise<void> {
     const granted: ActiveDelivery[] = [];
-    for (const { active, charges, takesLater, obstacle } of candidates) {
+    // The granted members of a batch wait for these answers, which must not move their start.
+    const refusals = await Promise.all(
+      candidates.map(({ obstacle }) => obstacle && refusalOf(obstacle)),
+    );
+    for (const [index, { active, charges, takesLater }] of candidates.entries()) {
+      const refusal = refusals[index];
       // A grant may have waited here for a failing store's timeout, and belong to an earlier period.
       const failing = charges.find(({ account }) => account.counter.store.failure);
       if (failing) onRefused(active, storeRefusalOf(failing));
-      else if (obstacle) onRefused(active, await refusalOf(obstacle));
+      else if (refusal) onRefused(active, refusal);
       else {
         granted.push(active);
         if (takesLater) this.#postponeTake(active, charges.length > 0);

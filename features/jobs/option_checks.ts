@@ -36,21 +36,22 @@ const refuseCancelable = /* @__PURE__ */ forbiddenOption(
   "omitted, because jobs.cancel() can cancel any job",
 );
 
+const JOB_CHECKS = {
+  ...PUBLISH_CHECKS,
+  cancelable: refuseCancelable,
+  restart: checkRestart,
+  deadlineMs: duration(1),
+  after: acceptAnyValue,
+  transaction: acceptAnyValue,
+};
+
 /**
  * Validates the options of a job, and those of its parts in the option `after`.
  *
  * @throws {BabelQueueError} `invalid_option`.
  */
 export function checkJobOptions(rawOptions: JobPublishOptions): JobPublishOptions {
-  const checks = {
-    ...PUBLISH_CHECKS,
-    cancelable: refuseCancelable,
-    restart: checkRestart,
-    deadlineMs: duration(1),
-    after: acceptAnyValue,
-    transaction: acceptAnyValue,
-  };
-  const { after, ...options } = checkOptions(rawOptions, checks);
+  const { after, ...options } = checkOptions(rawOptions, JOB_CHECKS);
   if (Object.hasOwn(rawOptions, "transaction")) {
     // An unset variable must not turn into a publish that survives the rollback.
     if (options.transaction === undefined) {

@@ -28,9 +28,10 @@ export class PendingSend {
     this.#directSends.pendingFallbacks.track(this.#cleanup.promise);
   }
 
-  /** Removes the fallback, because the broker has the message. */
-  confirm(): Promise<void> {
-    return this.#directSends.remove(this.#stored?.fallbacks ?? []);
+  /** Removes the fallback, because the broker has the message. Returns undefined if there is none. */
+  confirm(): Promise<void> | undefined {
+    const fallbacks = this.#stored?.fallbacks;
+    return fallbacks?.length ? this.#directSends.remove(fallbacks) : undefined;
   }
 
   /** Removes the job. Returns undefined if none was stored, or the broker may have its message. */

@@ -122,7 +122,8 @@ export class JobPublisher {
     };
     try {
       const id = await this.#client.publishInto(storeJob, message, data, options);
-      await pendingSend.confirm();
+      const cleanup = pendingSend.confirm();
+      if (cleanup !== undefined) await cleanup;
       return id;
     } catch (error) {
       const undoing = pendingSend.fail(error);

@@ -15,6 +15,7 @@
 
 import { assertStorable } from "../../core/json.ts";
 import { truncateText } from "../../core/shorten.ts";
+import { encodeUtf8 } from "../../core/text.ts";
 import { messageOf, orUndefined, typeNameOf } from "../../core/thrown.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import { causeText } from "../companion/workers/error_text.ts";
@@ -223,7 +224,7 @@ export function withoutHandlerData(record: JobRecord): JobRecord {
 
 export function encodeRecord(record: JobRecord): Uint8Array {
   const previous = isFinal(record.state) ? undefined : record.previous;
-  return new TextEncoder().encode(
+  return encodeUtf8(
     stringifyStored(toStoredForm({ v: 1, ...record, previous } as JobRecord)),
   );
 }

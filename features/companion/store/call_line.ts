@@ -27,6 +27,8 @@ const MAX_BATCH_SIZE = 500;
 const MAX_BATCH_BYTES = 1_048_576;
 /** A lane with several calls in flight divides its requests, but into no smaller batches. */
 const MIN_SHARE_SIZE = 16;
+/** Such a lane sends this many without awaiting the tick's end, so the server works meanwhile. */
+const EARLY_SHARE_SIZE = 64;
 /** The size of the semaphore. More calls would time out while waiting for a pool's connection. */
 const MAX_CONCURRENT_CALLS = 10;
 /** A store that takes this long to fail is unresponsive: each further call would wait as long. */
@@ -103,7 +105,11 @@ export class CallBatcher<Request, Answer> {
       { unsent: new Set(), loopCount: 0, isCollecting: false };
     this.#lanes.set(laneKey, lane);
     lane.unsent.add(queued);
-    this.#addLoopIfAllowed(laneKey, lane, place !== undefined);
+    const isServerKnown = place !== undefined;
+    const { maxInFlight = 1 } = this.#options;
+    if (lane.isCollecting && lane.unsent.size >= EARLY_SHARE_SIZE && lane.loopCount < maxInFlight) {
+      void this.#drainLane(laneKey, lane, isServerKnown, true);
+    } else this.#addLoopIfAllowed(laneKey, lane, isServerKnown);
     return queued.promise;
   }
 
@@ -112,17 +118,21 @@ export class CallBatcher<Request, Answer> {
     void this.#drainLane(laneKey, lane, isServerKnown);
   }
 
+  /** @param isEarly True to send immediately, while another loop goes on collecting. */
   async #drainLane(
     laneKey: object,
     lane: Lane<Request, Answer>,
     isServerKnown: boolean,
+    isEarly: boolean = false,
   ): Promise<void> {
     const { unsent } = lane;
     lane.loopCount++;
-    lane.isCollecting = true;
-    // Wait for one microtask, so that requests made in the same synchronous run join the batch.
-    await undefined;
-    lane.isCollecting = false;
+    if (!isEarly) {
+      lane.isCollecting = true;
+      // Wait for one microtask, so that requests made in the same synchronous run join the batch.
+      await undefined;
+      lane.isCollecting = false;
+    }
     // A full store refuses any call that contains a new timer. The `evenIfFull` requests of such a
     // call are then retried without the others.
     const retries: Pending<Request, Answer>[] = [];
@@ -157,12 +167,15 @@ export class CallBatcher<Request, Answer> {
     if (lane.loopCount === 0) this.#lanes.delete(laneKey);
   }
 
-  #takeBatch({ unsent, loopCount }: Lane<Request, Answer>): Pending<Request, Answer>[] {
+  #takeBatch(
+    { unsent, loopCount, isCollecting }: Lane<Request, Answer>,
+  ): Pending<Request, Answer>[] {
     const { maxInFlight = 1, maxBatchBytes = MAX_BATCH_BYTES } = this.#options;
     // Divide the requests between this loop and those that may still start. The server can then
     // work on one share while this process encodes the next, or reads the answer to the previous.
     const spareLoopCount = maxInFlight - loopCount;
-    const shareCount = 1 + spareLoopCount;
+    // While another loop is collecting, it will take the requests that are still to come.
+    const shareCount = isCollecting ? 1 : 1 + spareLoopCount;
     const shareSize = Math.max(MIN_SHARE_SIZE, Math.ceil(unsent.size / shareCount));
     const maxSize = Math.min(MAX_BATCH_SIZE, shareSize);
     // The calls share a connection, and each one's timeout runs while those before it are sent. So

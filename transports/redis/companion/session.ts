@@ -68,7 +68,10 @@ export class Session {
     let mayBeApplied = false;
     try {
       for (let lastRefusal: unknown;; await sleep(systemClock, RETRY_DELAY_MS, callSignal)) {
-        const connection = await this.#waitForConnection(callSignal, lastRefusal);
+        // Without an `await`, the server can start on this call while the caller prepares the next.
+        const connection = this.#connection?.up && !callSignal.aborted
+          ? this.#connection
+          : await this.#waitForConnection(callSignal, lastRefusal);
         const { interruptions: interruptionsBeforeSend } = connection;
         try {
           // Both paths first probe a connection that has long been idle, as it may have died.

@@ -33,7 +33,7 @@ import {
 import type { PartBuilder, PartOrigin } from "./new_parts.ts";
 import { type Group, isFinal, type JobRecord } from "./record_format.ts";
 import type { Records, VersionedRecord, Write } from "./record_store.ts";
-import type { JobPublishOptions } from "./types.ts";
+import type { JobPublishOptions, JobState } from "./types.ts";
 
 export class GroupPublisher {
   readonly #client: ClientInternals;
@@ -163,8 +163,9 @@ export class GroupPublisher {
     }));
     const failure = results.find((result) => result.status === "rejected");
     if (failure !== undefined) throw failure.reason;
-    // No worker counts a part that had ended before this or an earlier try adopted it.
-    if (hasFoundRecord) await this.#groups.recount(parentId);
+    // No worker counts a part that had ended before this or an earlier try adopted it. A failed
+    // part is left out, because a retry clears its bit while it is still `failed`.
+    if (hasFoundRecord) await this.#groups.recount(parentId, hasEndedForGood);
   }
 
   /**
@@ -210,11 +211,15 @@ export class GroupPublisher {
 function adoptPart(found: JobRecord | undefined, write: Write): Write | undefined {
   if (found === undefined) return write;
   if (found.parentId !== undefined) return undefined;
-  const needsMessage = found.state !== "done" && found.state !== "cancelled" && !found.group;
+  const needsMessage = found.state === "failed" || (!isFinal(found.state) && !found.group);
   if (needsMessage) return write;
   const { parentId, maxResultBytes } = write.record;
   const expiresAtMs = Math.max(found.expiresAtMs, write.record.expiresAtMs);
   return { record: { ...found, parentId, maxResultBytes, expiresAtMs } };
+}
+
+function hasEndedForGood(state: JobState | undefined): boolean {
+  return state === "done" || state === "cancelled";
 }
 
 /** Returns when a parent was last renewed, or else about when it was published. */

@@ -216,12 +216,17 @@ export class Groups {
   /**
    * Sets the missing bits of parts that have ended, so that the parent `id` does not wait for them.
    * An operator's retry leaves such a part if it stops between clearing the bit and restarting it.
+   *
+   * @param shouldCount Says which states count. By default, all final ones do.
    */
-  async recount(id: string): Promise<void> {
+  async recount(
+    id: string,
+    shouldCount: (state: JobState | undefined) => boolean = isFinal,
+  ): Promise<void> {
     const { group } = (await this.#records.read(id)).record ?? {};
     if (group === undefined) return;
     const endedParts = (await this.#readPartsWithoutBit(group)).filter(({ record }) =>
-      isFinal(record?.state)
+      shouldCount(record?.state)
     );
     if (endedParts.length > 0) {
       await this.#storeChanges(id, endedParts.map(({ id, record }) => [id, record!.state]));

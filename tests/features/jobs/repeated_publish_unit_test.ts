@@ -97,3 +97,39 @@ test('during an outage, a keyed repeat with restart: "finished" resolves without
     await clock.advance(60_000);
     assert.equal(runs, 1);
   }));
+
+test("a repeat does not count a failed part whose redrive is just starting", () =>
+  withJobs({ maxAttempts: 1, concurrency: 4 }, async (fixture) => {
+    const { bq, jobs, clock, store } = fixture;
+    const report = "urn:babel:users:report";
+    const slow = "urn:babel:users:slow";
+    const after = [{ message: JOB, data: {} }, { message: slow, data: {} }];
+    let failedPartId: string | undefined;
+    jobs.handle(JOB, async (_, { messageId }) => {
+      if (failedPartId !== undefined) return await clock.sleep(20_000);
+      failedPartId = messageId;
+      throw new Error("the row is locked");
+    });
+    jobs.handle(slow, () => clock.sleep(5_000));
+    jobs.handle(report, async (_, ctx) => (await ctx.parts()).map(({ state }) => state), {
+      allowFailedParts: true,
+    });
+    await jobs.publish(report, {}, { messageId: "all", after });
+    await fixture.run(1_000);
+
+    // A redrive writes to the parent, and then to the part. The repeat comes between the two.
+    const swap = store.swap.bind(store);
+    let repeat: Promise<string> | undefined;
+    store.swap = async (swaps, ...rest) => {
+      if (repeat === undefined && swaps[0]!.timers[0]!.id.endsWith(failedPartId!)) {
+        repeat = fixture.client().jobs.publish(report, {}, { messageId: "all", after });
+        await repeat;
+      }
+      return await swap(swaps, ...rest);
+    };
+    await bq.publish(JOB, {}, { messageId: failedPartId! });
+    await clock.advance(30_000);
+
+    assert.equal(await repeat, "all");
+    assert.deepEqual((await jobs.status("all"))?.result, ["done", "done"]);
+  }));

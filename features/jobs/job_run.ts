@@ -384,7 +384,7 @@ export class JobRun implements MessageOfJob {
     const cappedDelayMs = Math.ceil(Math.min(delayMs, MAX_DELAY_MS));
     const startsJob = state === undefined || state === "failed";
     const mayLackMessage = startsJob
-      ? lostMessageFlag(this.#records.link, this.#ctx.delivery.body)
+      ? lostMessageFlag(this.#records.link, this.#ctx)
       : keptFields.mayLackMessage;
     const changedRecord = {
       ...keptFields,

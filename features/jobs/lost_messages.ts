@@ -7,25 +7,25 @@
  * redeliver that message, so a repeated publish must not take the record for a stored job.
  *
  * A worker cannot tell such a message from one that `bq.publish` or another SDK has sent without a
- * record. So it flags the record if it has reconnected since the message was created. A wrong flag
+ * record. So it flags the record if it has reconnected since it received the message. A wrong flag
  * matters only if the id is published while the job is unfinished, and the job then runs twice.
  *
  * @module
  */
 
-import { projectionOf } from "../../core/projection.ts";
+import type { MessageContext } from "../../runtime/api/context.ts";
 import type { Link } from "../companion/link.ts";
 import { isFinal, type JobRecord } from "./record_format.ts";
 
-/** How far a publisher's clock may be ahead of a worker's. */
-const CLOCK_MARGIN_MS = 60_000;
-
 /** Returns the field `mayLackMessage` of a record with which a worker starts a message's job. */
-export function lostMessageFlag({ sender }: Link, body: Uint8Array): true | undefined {
+export function lostMessageFlag(
+  { sender, host: { clock } }: Link,
+  ctx: MessageContext,
+): true | undefined {
   const reconnectedAtMs = sender?.lastReconnectAtMs();
   if (reconnectedAtMs === undefined) return undefined;
-  const createdAtMs = projectionOf(body)?.createdAtMs ?? Infinity;
-  return createdAtMs <= reconnectedAtMs + CLOCK_MARGIN_MS || undefined;
+  const heldMs = clock.elapsed() - ctx["~run"].arrivedAtMs;
+  return clock.now() - heldMs <= reconnectedAtMs || undefined;
 }
 
 /** Returns true if an unfinished job may have no message. A split has stored a copy of it. */

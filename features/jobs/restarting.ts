@@ -49,11 +49,12 @@ export async function restartIf(
 /** Returns the record of the new job. */
 export function restartedRecord(
   records: Records,
-  { queue, urn, delivery }: MessageContext,
+  ctx: MessageContext,
   replaced: JobRecord,
 ): JobRecord {
+  const { queue, urn, delivery } = ctx;
   const updatedAtMs = records.now();
-  const mayLackMessage = lostMessageFlag(records.link, delivery.body);
+  const mayLackMessage = lostMessageFlag(records.link, ctx);
   const cancelledAtMs = inheritedCancelTime(replaced, delivery.body);
   const record = { state: "waiting", attempt: 0, queue, urn, cancelledAtMs, updatedAtMs } as const;
   return {

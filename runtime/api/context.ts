@@ -200,6 +200,7 @@ export interface ContextParts {
    * created on first use, because most handlers never read it.
    */
   readonly run: {
+    readonly arrivedAtMs: number;
     readonly reason: Error | undefined;
     readonly isCancelled: boolean;
     signal(): AbortSignal;

@@ -23,6 +23,8 @@ interface Timers {
 /** A run's abort signal, timeout and progress. Times come from `Clock.elapsed`. */
 export class Run {
   readonly isFirst: boolean;
+  /** When the worker received the message. */
+  readonly arrivedAtMs: number;
   /** When the handler started. A hook's run keeps the start of the run that failed. */
   startedAtMs: number;
   /** When the handler last reported new progress. */
@@ -97,8 +99,9 @@ export class Run {
   #timeoutMs = 0;
   #timeoutPauseCount = 0;
 
-  constructor(timers: Timers, previousRun: Run | undefined) {
+  constructor(timers: Timers, previousRun: Run | undefined, arrivedAtMs: number) {
     this.#timers = timers;
+    this.arrivedAtMs = arrivedAtMs;
     this.isFirst = previousRun === undefined;
     this.reachedHandlerBefore = previousRun !== undefined &&
       (previousRun.reachedHandler || previousRun.reachedHandlerBefore);

@@ -106,7 +106,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   #beginRun(active: ActiveDelivery): Run {
     active.moveTo("running");
     this.#parts.gate.started(active);
-    active.run = new Run(this.#env, active.run);
+    active.run = new Run(this.#env, active.run, active.arrivedAtMs);
     active.run.permits = active.permits;
     active.permits = undefined;
     return active.run;

@@ -190,6 +190,23 @@ pairTest("without a failover, a running job from bq.publish keeps its id", async
   assert.equal(runs, 1);
 });
 
+pairTest("a job that a worker receives after a reconnect keeps its id", async ({ pair, open }) => {
+  const { bq, jobs } = open();
+  jobs.handle(EXPORT, async () => {
+    await untilState({ bq, jobs }, "export-7", "running");
+    await jobs.publish(EXPORT, {}, { messageId: "export-7" });
+    return (await jobs.status("export-7"))?.state;
+  });
+  await bq.publish(EXPORT, {}, { messageId: "export-7" });
+  await jobs.status("export-7");
+  await pair.caughtUp();
+  await pair.crash();
+  await eventually(() => jobs.status("export-7").then(() => true, () => false));
+
+  void bq.run();
+  assert.equal(await resultOf({ bq, jobs }, "export-7"), "running");
+});
+
 pairTest("a parent whose release is lost is sent again, though it has run", async (setup) => {
   const { pair, open } = setup;
   const client = open();

@@ -59,7 +59,7 @@ interface Candidate {
   /** True for a job that only looks at its start. */
   readonly takesLater: boolean;
   /** True if it need not yield to the higher queues of `priority`. */
-  readonly outranks: boolean;
+  readonly ignoresClaims: boolean;
   /** Unset while the delivery may start. */
   obstacle?: Obstacle | undefined;
 }
@@ -78,8 +78,9 @@ interface Request {
 export class CostRounds {
   readonly #counters: readonly SharedCounter[];
   readonly #keyClaims: KeyClaims | undefined;
-  readonly #outranks: (active: ActiveDelivery) => boolean;
-  readonly #passedLooks: WeakMap<ActiveDelivery, number> = new WeakMap();
+  readonly #ignoresClaims: (active: ActiveDelivery) => boolean;
+  /** How often a job has been let start after only a look. See `MAX_LOOKS`. */
+  readonly #lookCounts: WeakMap<ActiveDelivery, number> = new WeakMap();
   #requests: Request[] = [];
   #isServing = false;
 
@@ -87,11 +88,11 @@ export class CostRounds {
   constructor(
     counters: readonly SharedCounter[],
     keyClaims: KeyClaims | undefined,
-    outranks: (active: ActiveDelivery) => boolean,
+    ignoresClaims: (active: ActiveDelivery) => boolean,
   ) {
-    this.#outranks = outranks;
     this.#counters = counters;
     this.#keyClaims = keyClaims;
+    this.#ignoresClaims = ignoresClaims;
   }
 
   /** Returns the deliveries that may start. It never rejects. */
@@ -143,17 +144,14 @@ export class CostRounds {
     // A job that holds up others skips a look now and then, so that its run can notice a cancel.
     const skipsLook = mayOnlyLook &&
       this.#counters.some(({ turns }, index) => turns?.isDueForCheck(active, names[index] ?? ""));
-    const takesLater = skipsLook ||
-      (mayOnlyLook && (this.#passedLooks.get(active) ?? 0) < MAX_LOOKS);
-    const candidate: Candidate = {
-      active,
-      charges: [],
-      takesLater,
-      outranks: this.#outranks(active),
-    };
-    for (const [index, counter] of skipsLook ? [] : this.#counters.entries()) {
+    const hasLooksLeft = (this.#lookCounts.get(active) ?? 0) < MAX_LOOKS;
+    const takesLater = skipsLook || (mayOnlyLook && hasLooksLeft);
+    const ignoresClaims = this.#ignoresClaims(active);
+    const candidate: Candidate = { active, charges: [], takesLater, ignoresClaims };
+    if (skipsLook) return candidate;
+    for (const [index, counter] of this.#counters.entries()) {
       const name = names[index];
-      if (name === undefined || (candidate.outranks && isYieldLimit(counter.limit))) continue;
+      if (name === undefined || (ignoresClaims && isYieldLimit(counter.limit))) continue;
       const account: Account = accounts.get(`${index} ${name}`) ??
         { counter, name, charges: [], room: 0, claimedMs: 0, looks: new Map() };
       accounts.set(`${index} ${name}`, account);
@@ -169,8 +167,8 @@ export class CostRounds {
     const claimedMs = limit.key && this.#keyClaims?.claimedInStoreMs(name, store);
     if (claimedMs) account.claimedMs = await claimedMs;
     // A delivery that is known to wait for a claim or a turn needs no answer.
-    const asking = charges.filter(({ candidate: { active, outranks } }) =>
-      (account.claimedMs === 0 || outranks) && !turns?.turnWaitMs(active, name)
+    const asking = charges.filter(({ candidate: { active, ignoresClaims } }) =>
+      (account.claimedMs === 0 || ignoresClaims) && !turns?.turnWaitMs(active, name)
     );
     if (asking.length === 0) return;
     const [{ room }] = await Promise.all([
@@ -182,7 +180,7 @@ export class CostRounds {
 
   async #answer({ onRefused, resolve }: Request, candidates: readonly Candidate[]): Promise<void> {
     const granted: ActiveDelivery[] = [];
-    // The granted members of a batch wait for these answers, which must not move their start.
+    // Ask for all the waits at once, because the granted members of a batch start only afterwards.
     const refusals = await Promise.all(
       candidates.map(({ obstacle }) => obstacle && refusalOf(obstacle)),
     );
@@ -203,7 +201,7 @@ export class CostRounds {
 
   #postponeTake(active: ActiveDelivery, hasLooked: boolean): void {
     active.chargePoint = "atUserCode";
-    if (hasLooked) this.#passedLooks.set(active, (this.#passedLooks.get(active) ?? 0) + 1);
+    if (hasLooked) this.#lookCounts.set(active, (this.#lookCounts.get(active) ?? 0) + 1);
   }
 }
 
@@ -219,10 +217,10 @@ function choose(candidates: readonly Candidate[]): void {
   }
 }
 
-function findObstacle({ active, charges, outranks }: Candidate): Obstacle | undefined {
+function findObstacle({ active, charges, ignoresClaims }: Candidate): Obstacle | undefined {
   for (const charge of charges) {
     const { account: { counter: { turns }, name, room, claimedMs }, cost } = charge;
-    if (claimedMs > 0 && !outranks) return { refusal: plainRefusalOf(charge, claimedMs) };
+    if (claimedMs > 0 && !ignoresClaims) return { refusal: plainRefusalOf(charge, claimedMs) };
     const turnMs = turns?.turnWaitMs(active, name) ?? 0;
     if (turnMs > 0) return { refusal: turns!.refuseForTurn(active, name, turnMs) };
     if (cost > room) return { lacking: charge };

@@ -60,6 +60,7 @@ interface PromisedStart {
 
 interface LargeTurn {
   readonly promise: PromisedStart;
+  /** `promise.atMs` when the turn was taken. A later refusal can lower that. */
   readonly promisedAtMs: number;
   readonly untilMs: number;
 }
@@ -74,9 +75,7 @@ export class CostTurns {
   readonly #store: SharedLimit | undefined;
   readonly #promises: Map<string, PromisedStart> = new BoundedMap(MAX_REMEMBERED);
   /** By name, the oldest large message that has the turn. Even overtaken ones wait for it here. */
-  readonly #largeTurns: Map<string, LargeTurn> = new BoundedMap(
-    MAX_REMEMBERED,
-  );
+  readonly #largeTurns: Map<string, LargeTurn> = new BoundedMap(MAX_REMEMBERED);
   readonly #inMean: WeakSet<ActiveDelivery> = new WeakSet();
   /** Until then, the queue receives nothing, because not even an ordinary message would fit. */
   #closedUntilMs = -Infinity;
@@ -137,7 +136,7 @@ export class CostTurns {
    * Returns true if a delivery ignores the claims of higher queues, which are waiting for its turn.
    * Only the holder of the large turn does, or a whole backlog could pass those queues.
    */
-  outranks(active: ActiveDelivery, name: string): boolean {
+  ignoresClaims(active: ActiveDelivery, name: string): boolean {
     if (!this.#isLarge(active) || !this.isOvertaken(active, name)) return false;
     return this.#largeTurns.get(name)?.promise === this.#promiseOf(active, name);
   }

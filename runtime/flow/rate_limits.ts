@@ -4,13 +4,13 @@
  * A limit counts handler _starts_ under a _name_ (see `counters.ts`). With a `cost`, a message counts
  * as several starts (see `cost_turns.ts`). There are two kinds of limit:
  *
- * - A _local_ limit counts in this client. `filterByLocalLimits` checks it and `reserve` sets a start aside. The
- *   start is counted in the tick in which user code begins, so the limit is exact.
- * - A _shared_ limit counts in a store such as Redis, which `takeFromSharedLimits` queries. A store never refunds a
- *   start. So after a run that was cancelled or hit an outage before user code, `postponeCharges` makes the
- *   next runs wait with their charge until they reach user code.
+ * - A _local_ limit counts in this client. `filterByLocalLimits` checks it and `reserve` sets a
+ *   start aside. The start is counted in the tick in which user code begins, so the limit is exact.
+ * - A _shared_ limit counts in a store such as Redis, which `takeFromSharedLimits` queries. A store
+ *   never refunds a start. So after a run that was cancelled or hit an outage before user code,
+ *   `postponeCharges` makes the next runs wait with their charge until they reach user code.
  *
- * This class also enforces the pause of a single key or tenant after an HTTP 429.
+ * A single key or tenant can also be held back while a limit has starts left: see `key_pauses.ts`.
  *
  * User code includes the user's middleware. The exception is a duplicate that has waited for
  * another run of its message, which counts when its handler starts. A local limit counts a batch
@@ -31,14 +31,14 @@ import {
   counterNameFor,
   counterNameOf,
   groupByCounterName,
-  keyedNameFor,
   type Refusal,
   type Refuse,
 } from "./counters.ts";
 import type { KeyClaims } from "./key_claims.ts";
+import { type AnyCounter, KeyPauses } from "./key_pauses.ts";
 import { OpenGrants } from "./open_grants.ts";
 import { SharedLimit, type SharedLimitEnvironment } from "./shared_limit.ts";
-import type { NamedLimit, SlidingWindows } from "./sliding_window.ts";
+import type { Capacity, NamedLimit, SlidingWindows } from "./sliding_window.ts";
 import type { PausedGrant, RateLimitGrant } from "../api/rate_limit_store.ts";
 
 /**
@@ -47,24 +47,21 @@ import type { PausedGrant, RateLimitGrant } from "../api/rate_limit_store.ts";
  */
 const LATE_CHARGE_RUN_COUNT = 100;
 
-/** A permit can take this long to change hands, in which a limit with such a period loses starts. */
+/**
+ * A permit of a shared cap can take this long to reach another worker. A limit whose period is no
+ * longer would lose starts meanwhile, so its waits are no reason to give a permit up.
+ */
 const SHORT_PERIOD_MS = 150;
-
-/** The `limit` in a paused tenant's refusal. With `perMs: 0`, its messages return all together. */
-const UNPACED_LIMIT: RateLimitOptions = { max: 1, perMs: 0, key: () => null };
 
 /** `turns` is set if the limit has a cost. */
 type LocalCounter = Counter & { readonly turns?: CostTurns | undefined };
-
-/** `store` is set if the limit is shared. */
-type AnyCounter = Counter & { readonly store?: SharedLimit };
 
 /** The rate limits of one queue. Its `Gate` owns them. */
 export class RateLimits {
   readonly options: readonly RateLimitOptions[];
   /** Set if any limit is shared. */
   readonly openGrants: OpenGrants | undefined;
-  readonly #queue: string;
+  readonly keyPauses: KeyPauses;
   readonly #windows: SlidingWindows;
   /** Set for a queue in a strict `priority`. */
   readonly #keyClaims: KeyClaims | undefined;
@@ -91,7 +88,6 @@ export class RateLimits {
     env: SharedLimitEnvironment,
   ) {
     this.options = options;
-    this.#queue = queue;
     this.#windows = windows;
     this.#keyClaims = keyClaims;
     this.#env = env;
@@ -114,10 +110,13 @@ export class RateLimits {
     if (this.#costCounters.length > 0) this.#localCounters.sort(keyedFirst);
     const hasSharedCost = this.#sharedCounters.some(({ turns }) => turns);
     this.#rounds = hasSharedCost
-      ? new CostRounds(this.#sharedCounters, keyClaims, (active) => this.#outranks(active))
+      ? new CostRounds(this.#sharedCounters, keyClaims, (active) => this.#ignoresClaims(active))
       : undefined;
-    const sharedPeriodsMs = this.#sharedCounters.map(({ limit }) => limit.perMs);
-    if (this.asksStore) this.openGrants = new OpenGrants(env.clock, Math.min(...sharedPeriodsMs));
+    if (this.asksStore) {
+      const shortestPeriodMs = Math.min(...this.#sharedCounters.map(({ limit }) => limit.perMs));
+      this.openGrants = new OpenGrants(env.clock, shortestPeriodMs);
+    }
+    this.keyPauses = new KeyPauses(queue, this.#allCounters, windows, keyClaims, env.clock);
   }
 
   /** True if any limit is shared, so that a start needs a store's answer. */
@@ -195,9 +194,10 @@ export class RateLimits {
     );
   }
 
-  #outranks(active: ActiveDelivery): boolean {
+  /** Returns true if a delivery need not yield to the higher queues of `priority`. */
+  #ignoresClaims(active: ActiveDelivery): boolean {
     return this.#costCounters.some((counter) =>
-      counter.turns.outranks(active, counterNameFor(counter, active) ?? "")
+      counter.turns.ignoresClaims(active, counterNameFor(counter, active) ?? "")
     );
   }
 
@@ -210,7 +210,7 @@ export class RateLimits {
 
   /**
    * Returns how long the limits would hold back a message like this one, as far as that is known.
-   * Limits with a short period are left out.
+   * Limits with a period of at most `SHORT_PERIOD_MS` are left out.
    *
    * @param countsKeys False to leave out the limits that have a key.
    */
@@ -259,7 +259,11 @@ export class RateLimits {
     hasGrants: boolean = false,
   ): readonly ActiveDelivery[] {
     const refused = new Set<ActiveDelivery>();
-    if (this.#windows.hasPauses) this.#refusePaused(deliveries, refused, onRefused, hasGrants);
+    if (this.#windows.hasPauses) {
+      const ignoresClaims = (active: ActiveDelivery): boolean =>
+        hasGrants || this.#ignoresClaims(active);
+      this.keyPauses.refuse(deliveries, refused, onRefused, ignoresClaims);
+    }
     const counted = this.#costCounters.length === 0
       ? deliveries
       : deliveries.filter((active) => refused.has(active) || !this.#checksForCancel(active));
@@ -356,7 +360,7 @@ export class RateLimits {
     for (const counter of this.#sharedCounters) {
       const { limit, store } = counter;
       const asking = isYieldLimit(limit)
-        ? deliveriesToCharge.filter((active) => !this.#outranks(active))
+        ? deliveriesToCharge.filter((active) => !this.#ignoresClaims(active))
         : deliveriesToCharge;
       const groups = [...groupByCounterName(counter, asking, refused)];
       const grants = await Promise.all(
@@ -388,23 +392,9 @@ export class RateLimits {
   }
 
   /**
-   * Keeps the lower queues of a strict `priority` from the key of a refused delivery.
-   *
-   * @param brokerDelayMs Set to claim the key until the delivery is back from the broker.
+   * Called when deliveries start. It reserves their starts in the local limits, and begins to time
+   * their shared grants. `filterByLocalLimits` must have returned the deliveries in this tick.
    */
-  claimKey({ limit, name, waitMs, isPause, unused = 0 }: Refusal, brokerDelayMs?: number): void {
-    // A key that an HTTP 429 has paused, here or in another worker, has starts left for all queues.
-    if (this.#keyClaims === undefined || !limit.key || isPause || unused > 0) return;
-    const store = this.#sharedCounters.find((counter) => counter.limit === limit)?.store;
-    if (store?.failure) return;
-    const isAway = brokerDelayMs !== undefined;
-    // If a message is away for longer, the key's earlier ones return before it, and claim in turn.
-    const nextTryMs = Math.min(brokerDelayMs ?? waitMs, waitMs + limit.perMs);
-    const wait = { waitMs: nextTryMs, isAway, perMs: limit.perMs };
-    this.#keyClaims.claim(name, wait, store);
-  }
-
-  /** Reserves starts in the local limits. `filterByLocalLimits` must have returned the deliveries in this tick. */
   reserve(deliveries: readonly ActiveDelivery[]): void {
     this.openGrants?.open(deliveries);
     for (const active of this.#localCounters.length > 0 ? deliveries : []) {
@@ -454,96 +444,12 @@ export class RateLimits {
     }
   }
 
-  /**
-   * Pauses a delivery's key, here and in the processes that share its limit. Only the first limit
-   * that has a key for the delivery is paused, because a second key, such as an endpoint, may cover
-   * all tenants.
-   *
-   * @returns False if no limit has a key for the delivery.
-   */
-  pauseKeyOf({ placement: { limitKeys = [] } }: ActiveDelivery, forMs: number): boolean {
-    const firstKeyIndex = limitKeys.findIndex((key) => key !== undefined);
-    const counter = this.#keyedCounters.find(({ index }) => index === firstKeyIndex);
-    if (counter === undefined) return false;
-    const name = `${counter.name}/${limitKeys[firstKeyIndex]}`;
-    this.#windows.pause(name, this.#env.clock.elapsed() + forMs);
-    counter.store?.pause(name, Math.ceil(forMs));
-    return true;
-  }
-
-  /** Pauses a fair queue's tenant (a value of `concurrency.key`), in this client only. */
-  pauseTenant(key: string, forMs: number): void {
-    this.#windows.pause(this.#tenantPauseName(key), this.#env.clock.elapsed() + forMs);
-  }
-
-  /** This name cannot collide with a limit's, which has the number `perMs` in place of `tenant`. */
-  #tenantPauseName(key: string): string {
-    return `${this.#queue}/tenant/${key}`;
-  }
-
   get #allCounters(): AnyCounter[] {
     return [...this.#localCounters, ...this.#sharedCounters];
   }
 
-  get #keyedCounters(): AnyCounter[] {
-    return this.#allCounters.filter(({ limit }) => limit.key);
-  }
-
-  #refusePaused(
-    deliveries: readonly ActiveDelivery[],
-    refused: Set<ActiveDelivery>,
-    onRefused: Refuse,
-    hasGrants: boolean,
-  ): void {
-    for (const active of deliveries) {
-      const { placement: { key }, finalFailure } = active;
-      if (key === undefined || finalFailure) continue;
-      const name = this.#tenantPauseName(key);
-      const waitMs = this.#windows.pausedMs(name, this.#env.clock.elapsed());
-      if (waitMs <= 0) continue;
-      refused.add(active);
-      onRefused(active, { limit: UNPACED_LIMIT, name, waitMs, isPause: true });
-    }
-    for (const counter of this.#keyedCounters) {
-      for (const active of deliveries) {
-        const name = refused.has(active) ? undefined : keyedNameFor(counter, active);
-        const refusal = name === undefined ? undefined : this.#refusalByPause(counter, name);
-        const cost = costOf(counter, active);
-        // A pause that this worker knows of stops a free message too. A claim concerns only the quota.
-        if (refusal === undefined) continue;
-        if (!refusal.isPause && (cost === 0 || hasGrants || this.#outranks(active))) continue;
-        refused.add(active);
-        onRefused(active, counter.limit.cost ? { ...refusal, cost } : refusal);
-      }
-    }
-  }
-
-  /** Returns a refusal if a key is paused after an HTTP 429, or claimed by a higher queue. */
-  #refusalByPause(
-    { limit, store }: AnyCounter,
-    name: string,
-  ): Refusal | undefined {
-    const waitMs = this.#windows.pausedMs(name, this.#env.clock.elapsed());
-    if (waitMs > 0) {
-      const unused = store ? store.unusedOf(name) : this.#localCapacity(limit, name).left;
-      return { limit, name, waitMs, isPause: true, unused };
-    }
-    // The refusal has the limit's own name, so that the messages return at the limit's pace.
-    const claimedMs = this.#keyClaims?.claimedHereMs(name) ?? 0;
-    return claimedMs > 0 ? { limit, name, waitMs: claimedMs } : undefined;
-  }
-
-  /** Returns how many starts a local limit has left under `name`, minus the reserved ones. */
-  #localCapacity(
-    { max, perMs }: Pick<RateLimitOptions, "max" | "perMs">,
-    name: string,
-  ): Pick<RateLimitGrant, "left"> & Pick<Refusal, "waitMs" | "undecided"> {
-    const capacity = this.#windows.take(name, { count: 0, max, perMs }, this.#env.clock.elapsed());
-    const reserved = this.#windows.pendingReservations(name);
-    if (reserved === undefined) return capacity;
-    if (capacity.left > reserved.count) return { left: capacity.left - reserved.count, waitMs: 0 };
-    reserved.decided ??= Promise.withResolvers();
-    return { left: 0, waitMs: 0, undecided: reserved.decided.promise };
+  #localCapacity(limit: Pick<RateLimitOptions, "max" | "perMs">, name: string): Capacity {
+    return this.#windows.capacity(name, limit, this.#env.clock.elapsed());
   }
 }
 

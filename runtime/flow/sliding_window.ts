@@ -41,6 +41,12 @@ interface PendingReservations {
   decided?: PromiseWithResolvers<void> | undefined;
 }
 
+/** The starts that a name has left, and if it has none, the time until that changes. */
+export interface Capacity extends Pick<RateLimitGrant, "left" | "waitMs"> {
+  /** Set if the last starts are reserved, so that the wait is unknown. See `Refusal.undecided`. */
+  readonly undecided?: Promise<void> | undefined;
+}
+
 /** A client's sliding windows, by name. No period of `perMs` ever has more than `max` starts. */
 export class SlidingWindows {
   readonly #windows: Map<string, Window> = new Map();
@@ -111,9 +117,20 @@ export class SlidingWindows {
     }
   }
 
-  /** Returns a name's pending reservations. `take` ignores them, so callers must subtract them. */
-  pendingReservations(name: string): PendingReservations | undefined {
-    return this.#reservationsByName.size > 0 ? this.#reservationsByName.get(name) : undefined;
+  /** Returns how many starts a limit has left under `name`, minus the reserved ones. */
+  capacity(
+    name: string,
+    { max, perMs }: Pick<RateLimitRequest, "max" | "perMs">,
+    nowMs: number,
+  ): Capacity {
+    const grant = this.take(name, { count: 0, max, perMs }, nowMs);
+    const reserved = this.#reservationsByName.size > 0
+      ? this.#reservationsByName.get(name)
+      : undefined;
+    if (reserved === undefined) return grant;
+    if (grant.left > reserved.count) return { left: grant.left - reserved.count, waitMs: 0 };
+    reserved.decided ??= Promise.withResolvers();
+    return { left: 0, waitMs: 0, undecided: reserved.decided.promise };
   }
 
   /** Pauses a name until `untilMs`. An existing pause is never shortened. */
@@ -133,7 +150,7 @@ export class SlidingWindows {
     return this.#pausedUntilMs.size > 0;
   }
 
-  /** Grants and counts up to `count` starts, as `RateLimitStore.take` does. */
+  /** Grants and counts up to `count` starts, as `RateLimitStore.take` does. It ignores reservations. */
   take(name: string, { count, max, perMs }: RateLimitRequest, nowMs: number): RateLimitGrant {
     const window = this.#prunedWindow(name, nowMs);
     const unheldMax = max - (this.#heldCountByName.get(name) ?? 0);

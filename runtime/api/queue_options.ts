@@ -111,6 +111,7 @@ export function yieldLimitOf(queue: string, order: QueueOrder): RateLimitOptions
   return { ...countingStarts, name: `${limit.name}>${queue}`, max: UNREACHABLE_MAX };
 }
 
+/** Returns true for a limit that `yieldLimitOf` has made. */
 export function isYieldLimit({ max, name }: RateLimitOptions): boolean {
   return max === UNREACHABLE_MAX && name?.includes(">") === true;
 }

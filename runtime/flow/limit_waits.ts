@@ -16,7 +16,8 @@
  * broker, as on `memory()`, Artemis, Pulsar's shared subscriptions and the Redis `zset` layout.
  *
  * A name's `ReturnSchedule` starts over when the worker meets a cancelled job. It outlives a backlog
- * whose timers were dropped, because the worker never sees those messages again.
+ * whose timers were dropped, because the worker never sees those messages again. In a fair queue,
+ * a name has one schedule for each `concurrency.key`.
  *
  * @module
  */
@@ -150,8 +151,9 @@ export class LimitWaits {
       ? this.#groups.get(name)?.deliveries.size ?? 0
       : this.costs.totalOf(name);
     const untilStartMs = waitMs + Math.floor(waitingAhead / max) * perMs;
-    // A short wait stays here, unless the worker is full and needs the room for other keys.
-    // In a strict `priority`, the deliveries that wait here keep their key from the lower queues.
+    // A short wait stays here, unless the worker needs the room for other keys: it is full, or holds
+    // enough of this key's costs. A strict `priority` never has enough, because the deliveries that
+    // wait here keep their key from the lower queues.
     const hasEnoughOfKey = active.placement.limitCosts !== undefined &&
       !this.#env.flow.strictOrder &&
       waitingAhead > LARGE_FRACTION * max;
@@ -168,12 +170,12 @@ export class LimitWaits {
     const scheduleName = this.#scheduleNameOf(active, name);
     const previous = this.#returnSchedules.get(scheduleName);
     // The keys of a fair queue take turns, so each gets only its part of the limit's pace.
-    const otherKeys = this.#countOtherKeysAway(name, scheduleName);
+    const otherKeyCount = this.#noteScheduleInUse(name, scheduleName);
     const pacedMs = Math.max(
       earliestPacedMs,
       previous && previous.returnMs > nowMs
-        ? previous.pacedMs + (otherKeys + 1) * starts * stepMs
-        : earliestPacedMs + otherKeys * starts * stepMs,
+        ? previous.pacedMs + (otherKeyCount + 1) * starts * stepMs
+        : earliestPacedMs + otherKeyCount * starts * stepMs,
     );
     const returnMs = Math.max(pacedMs, nowMs + untilStartMs);
     const resetAtMs = previous?.resetAtMs ?? -Infinity;
@@ -182,13 +184,13 @@ export class LimitWaits {
   }
 
   /** Notes that a schedule is in use, and returns how many others of the counter are. */
-  #countOtherKeysAway(counterName: string, scheduleName: string): number {
+  #noteScheduleInUse(counterName: string, scheduleName: string): number {
     if (scheduleName === counterName) return 0;
     const names = this.#schedulesByCounter.get(counterName) ?? new Set();
     this.#schedulesByCounter.set(counterName, names);
     names.delete(scheduleName);
     const nowMs = this.#env.clock.elapsed();
-    // Checking two for each one added drops the ended schedules in constant time.
+    // Each call adds one name and checks the two oldest, so ended schedules drop out without a scan.
     for (const name of names.values().take(2).toArray()) {
       names.delete(name);
       if ((this.#returnSchedules.get(name)?.returnMs ?? nowMs) > nowMs) names.add(name);

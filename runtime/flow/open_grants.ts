@@ -35,16 +35,16 @@ export class OpenGrants {
     }
   }
 
-  /** Called once a run is at the user's code. Returns true if it needs a new grant. */
-  hasLapsed(active: ActiveDelivery): boolean {
+  /** Ends the timing when a run is at the user's code, and says whether it needs a new grant. */
+  close(active: ActiveDelivery): "valid" | "lapsed" {
     const grant = this.#grants.get(active);
-    if (grant === undefined) return false;
+    if (grant === undefined) return "valid";
     this.#grants.delete(active);
     const nowMs = this.#clock.elapsed();
     this.#delay.record(grant.atMs, nowMs);
     const usualMs = Math.max(grant.usualMs, this.#lapsedAfterMs.get(active) ?? 0);
-    if (!isLate(nowMs - grant.atMs - usualMs, this.#perMs)) return false;
+    if (!isLate(nowMs - grant.atMs - usualMs, this.#perMs)) return "valid";
     this.#lapsedAfterMs.set(active, nowMs - grant.atMs);
-    return true;
+    return "lapsed";
   }
 }

@@ -27,7 +27,10 @@ import { Permit, RunPermits } from "../delivery/permit.ts";
 /** How long a silent worker keeps its permits if its deliveries have no lease. */
 const DEFAULT_LEASE_MS = 90_000;
 
-/** A permit reaches another worker in about this time, so it does not wait longer for a rate limit. */
+/**
+ * A permit reaches another worker in about this time. If a rate limit would keep it idle here for
+ * longer, it goes to a worker that wants it.
+ */
 const HANDOVER_MS = 40;
 
 /** What the permits need to know of their worker. */
@@ -39,7 +42,7 @@ export interface PermitWaitsOwner {
   mayStart(): boolean;
   /** True while the worker has used up a rate limit of its own, so that it needs no permit. */
   isSpent(): boolean;
-  /** How long the rate limits, with or without the keyed ones, would hold back a like message. */
+  /** How long the rate limits would hold back a message like this one. See `RateLimits.knownWaitMs`. */
   limitWaitMs(active: ActiveDelivery, countsKeys: boolean): number;
   /** The number of messages that the worker receives before a slot is free. */
   prefetchCount(): number;
@@ -199,7 +202,7 @@ export class PermitWaits {
     if (holder === undefined) return;
     const mayStart = this.#owner.mayStart();
     const isSpent = this.#owner.isSpent();
-    // A spent worker asks for no total permit, so its deliveries would hold their keys' in vain.
+    // A spent worker asks for no total permit, so a key's permit would be of no use to a delivery.
     const mayAdmit = mayStart && !(isSpent && this.#caps.max !== undefined);
     for (const active of this.#admitted) {
       const { batchRoute, key } = active.placement;
@@ -315,7 +318,9 @@ export class PermitWaits {
   #take(key: CapKey, active: ActiveDelivery): Permit | undefined {
     const giveBack = this.holder!.take(key);
     return giveBack && new Permit(() => {
-      giveBack(() => this.#owner.limitWaitMs(active, key !== null) > HANDOVER_MS);
+      // The total permit can serve another key, so the limits with a key do not keep it idle.
+      const countsKeys = key !== null;
+      giveBack(() => this.#owner.limitWaitMs(active, countsKeys) > HANDOVER_MS);
       this.#env.wake();
     });
   }

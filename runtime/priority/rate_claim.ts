@@ -93,6 +93,7 @@ export class RateClaim {
    * @param lackingCount What the queue still lacks after `waitMs`, in the limit's own units. Those
    *   are messages unless it has a `cost`.
    * @param waitMs The time until the limit admits a start again.
+   * @param meanRunMs How long a handler runs. Infinity keeps it from shortening the pause.
    */
   pauseOtherWorkers(lackingCount: number, waitMs: number, meanRunMs: number): void {
     const { queue, clock, companion } = this.#env;

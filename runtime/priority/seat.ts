@@ -34,7 +34,7 @@ import { RateClaim } from "./rate_claim.ts";
 /** How long a worker keeps messages, or an open receive, for which other queues leave no slot. */
 const MAX_HELD_MS = 1_000;
 
-/** The same at most, for a message with a large cost. */
+/** While a large cost waits, it keeps them through a period of busy slots, but at most this long. */
 const MAX_LARGE_HELD_MS = 60_000;
 
 /** A queue that must leave starts to others looks this often in a period whether there are more. */
@@ -301,7 +301,7 @@ export class Seat {
   }
 
   /** True if every slot has been busy for a period of the rate limits, or `MAX_LARGE_HELD_MS`. */
-  get #outlastsPeriod(): boolean {
+  get #isGroupStuckForPeriod(): boolean {
     const periodMs = Math.max(...this.#env.flow.rateLimits.map(({ perMs }) => perMs));
     const busyMs = this.#env.clock.elapsed() - this.#group.startedAtMs;
     return this.freeSlots <= 0 && busyMs >= Math.min(periodMs, MAX_LARGE_HELD_MS);
@@ -311,7 +311,7 @@ export class Seat {
   get mustLetGo(): boolean {
     if (this.#env.clock.elapsed() - this.#heldSinceMs < MAX_HELD_MS) return false;
     // In another worker, a large cost would have to wait for its turn from the beginning.
-    if (this.#owner.gate.limits?.hasLargeWaiting && !this.#outlastsPeriod) return false;
+    if (this.#owner.gate.limits?.hasLargeWaiting && !this.#isGroupStuckForPeriod) return false;
     const isWatching = this.#owner.backlog().readyRuns === 0 && this.runsToReceive > 0;
     return !isWatching && !this.#isRecovering;
   }
@@ -365,11 +365,16 @@ export class Seat {
     if (left > 0 && limits.refresh(lookMs)) return;
     // The limit's wait ends with the first of the lacking starts.
     const laterCount = waitMs > 0 ? lackingCount - 1 : lackingCount;
-    // A message that waits for its key will need its start, however long the run ahead of it takes.
+    const laterCost = laterCount * limits.meanCostOf(limit);
+    this.#rateClaim.pauseOtherWorkers(laterCost, waitMs, this.#expectedRunMs);
+  }
+
+  /** How soon a handler should end and renew the pause. Infinity if the pause must not rely on that. */
+  get #expectedRunMs(): number {
     const { heldUp, limitWaits } = this.#owner.backlog();
-    const isHeldUp = heldUp > limitWaits.size;
-    const meanRunMs = isHeldUp ? Infinity : this.#owner.prefetch().meanRunMs ?? Infinity;
-    this.#rateClaim.pauseOtherWorkers(laterCount * limits.meanCostOf(limit), waitMs, meanRunMs);
+    // A message that waits for its key will need its start, however long the run ahead of it takes.
+    if (heldUp > limitWaits.size) return Infinity;
+    return this.#owner.prefetch().meanRunMs ?? Infinity;
   }
 
   /** The limit regains starts as time passes, and no event tells of that while it has some left. */

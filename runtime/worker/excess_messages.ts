@@ -58,8 +58,9 @@ function checkExcessPrefetch(parts: WorkerParts, nowMs: number): number {
   );
   const isShortOfSlots = awaitingSlot.length > window.maxAwaitingSlot && gate.mayStart &&
     !backlog.permits?.isTotalFull && !seat?.isHeldBack;
-  const hasExcess = (isShortOfSlots &&
-    nowMs - awaitingSlot[0]!.arrivedAtMs >= MAX_PREFETCH_WAIT_MS) || isHoardingCosts(parts);
+  const hasWaitedTooLong = isShortOfSlots &&
+    nowMs - awaitingSlot[0]!.arrivedAtMs >= MAX_PREFETCH_WAIT_MS;
+  const hasExcess = hasWaitedTooLong || isHoardingCosts(parts);
   // The frequent checks can end once excess is found, or when nothing waits for a slot.
   if (hasExcess || awaitingSlot.length === 0) prefetch.resetWasUsed();
 
@@ -76,8 +77,9 @@ function checkExcessPrefetch(parts: WorkerParts, nowMs: number): number {
 function isHoardingCosts({ env: { flow }, gate, manager }: WorkerParts): boolean {
   const isAtRisk = flow.strictOrder !== undefined && flow.byKey?.perKey === undefined &&
     flow.rateLimits.some(({ cost, key, shared, store }) => cost && key && (shared || store));
+  if (!isAtRisk || manager.ownSlots() > 0) return false;
   // In another worker, a large cost would have to wait for its turn from the beginning.
-  if (!isAtRisk || manager.ownSlots() > 0 || gate.limits!.hasLargeWaiting) return false;
+  if (gate.limits!.hasLargeWaiting) return false;
   const rounds = Math.floor(manager.backlog.awaitingSlot.length / flow.concurrency);
   return rounds > 1 && rounds * (manager.prefetch.meanRunMs ?? 0) >= MAX_PREFETCH_WAIT_MS;
 }

@@ -275,11 +275,12 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     run.reachedUserCode = true;
     const isDueLater = duePoint === "atHandler" && point !== duePoint;
     if (isDueLater) return undefined;
-    // Resetting the point to "atStart" records that no charge is postponed any more. `limits.takeFromSharedLimits`
-    // requires that, and it keeps a second call of this method from charging the store again.
+    // Resetting the point to "atStart" records that no charge is postponed any more.
+    // `takeFromSharedLimits` requires that, and it keeps a second call of this method from charging
+    // the store again.
     active.chargePoint = "atStart";
     const owesSharedLimit = limits?.asksStore &&
-      (duePoint !== "atStart" || limits.openGrants!.hasLapsed(active));
+      (duePoint !== "atStart" || limits.openGrants!.close(active) === "lapsed");
     if (!owesSharedLimit) return this.#countInLocalLimits(active, run, point);
     return run.untimed(this.#env.inWorkerContext(async () => {
       let refusedForMs: number | undefined;

@@ -105,7 +105,7 @@ function explainMissingCompanion<Summary extends ErasureSummary>(
 ): Summary {
   if (hasCompanion(bq)) return summary;
   const gaps = summary.gaps.flatMap((gap) => {
-    // Without a companion, its absence is the only gap that this place can have.
+    // Without a companion, the only gap at "the companion" is the one that says it is missing.
     if (gap.place !== "the companion") return [gap];
     return rulesOutCompanion ? [] : [{ ...gap, nextStep: NAME_THE_COMPANION }];
   });

@@ -42,10 +42,10 @@ export class GroupPublisher {
   readonly #groups: Groups;
 
   constructor(client: ClientInternals, records: Records, parts: PartBuilder, groups: Groups) {
-    this.#groups = groups;
-    this.#parts = parts;
     this.#client = client;
     this.#records = records;
+    this.#parts = parts;
+    this.#groups = groups;
   }
 
   /**
@@ -213,6 +213,7 @@ function adoptPart(found: JobRecord | undefined, write: Write): Write | undefine
   if (found.parentId !== undefined) return undefined;
   const needsMessage = found.state === "failed" || (!isFinal(found.state) && !found.group);
   if (needsMessage) return write;
+  // The part has ended for good, or has split and stored its message. It lacks only its parent.
   const { parentId, maxResultBytes } = write.record;
   const expiresAtMs = Math.max(found.expiresAtMs, write.record.expiresAtMs);
   return { record: { ...found, parentId, maxResultBytes, expiresAtMs } };

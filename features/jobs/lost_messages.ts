@@ -25,10 +25,11 @@ export function lostMessageFlag(
   const reconnectedAtMs = sender?.lastReconnectAtMs();
   if (reconnectedAtMs === undefined) return undefined;
   const heldMs = clock.elapsed() - ctx["~run"].arrivedAtMs;
-  return clock.now() - heldMs <= reconnectedAtMs || undefined;
+  const receivedAtMs = clock.now() - heldMs;
+  return receivedAtMs <= reconnectedAtMs ? true : undefined;
 }
 
-/** Returns true if an unfinished job may have no message. A split has stored a copy of it. */
+/** Returns true if an unfinished job may have no message. A job that has split has a stored copy. */
 export function mayLackMessage(record: JobRecord | undefined): boolean {
   return record?.mayLackMessage === true && !isFinal(record.state) && record.group === undefined;
 }

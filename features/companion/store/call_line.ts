@@ -27,7 +27,7 @@ const MAX_BATCH_SIZE = 500;
 const MAX_BATCH_BYTES = 1_048_576;
 /** A lane with several calls in flight divides its requests, but into no smaller batches. */
 const MIN_SHARE_SIZE = 16;
-/** Such a lane sends this many without awaiting the tick's end, so the server works meanwhile. */
+/** Such a lane sends once it has collected this many, so the server works while more are made. */
 const EARLY_SHARE_SIZE = 64;
 /** The size of the semaphore. More calls would time out while waiting for a pool's connection. */
 const MAX_CONCURRENT_CALLS = 10;
@@ -107,9 +107,10 @@ export class CallBatcher<Request, Answer> {
     lane.unsent.add(queued);
     const isServerKnown = place !== undefined;
     const { maxInFlight = 1 } = this.#options;
-    if (lane.isCollecting && lane.unsent.size >= EARLY_SHARE_SIZE && lane.loopCount < maxInFlight) {
-      void this.#drainLane(laneKey, lane, isServerKnown, true);
-    } else this.#addLoopIfAllowed(laneKey, lane, isServerKnown);
+    const isEarly = lane.isCollecting && lane.unsent.size >= EARLY_SHARE_SIZE &&
+      lane.loopCount < maxInFlight;
+    if (isEarly) void this.#drainLane(laneKey, lane, isServerKnown, isEarly);
+    else this.#addLoopIfAllowed(laneKey, lane, isServerKnown);
     return queued.promise;
   }
 

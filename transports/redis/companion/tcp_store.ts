@@ -130,7 +130,7 @@ export class RedisCompanionStore extends ScriptStore {
 
   #ensureSession(): Session {
     return this.#session ??= new Session(this.#options, this.keys.timers, (event) => {
-      // The first connect is not reported.
+      // The session does not report its first connect, so this event is always a reconnect.
       if (event.type === "connected") this.#lastReconnectAtMs = systemClock.now();
       if (event.type !== "warning") return;
       // A transport that never publishes cannot notice that the server refuses `WAIT`.

@@ -18,7 +18,7 @@ export interface Erasure {
   readonly fieldChecks: FieldChecks;
   readonly queues: readonly string[] | undefined;
   readonly outbox: OutboxWriterStore | undefined;
-  /** What a search has learned stays known, even if the job or the worker that showed it is gone. */
+  /** What the searches so far have learned. The job or worker that showed it may be gone since. */
   readonly known: { usesOutbox: boolean };
   /** Undefined without a companion. */
   readonly records: Records | undefined;

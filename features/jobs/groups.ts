@@ -40,7 +40,7 @@ const PART_INDEX_DIGITS = 6;
 const PARTS_GRACE_MS = 3_000;
 const PARTS_POLL_MS = 100;
 
-/** The default of the publish option `deadlineMs`: how long a parent waits for its parts. */
+/** How long a parent without the option `deadlineMs` waits for its next part to end. */
 export const DEFAULT_DEADLINE_MS: number = 7 * 86_400_000;
 
 /**

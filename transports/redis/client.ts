@@ -151,6 +151,8 @@ export interface OwnClient extends RedisClient {
   store(args: readonly RedisArgument[], key: string, source?: string): Promise<RedisReply>;
   /** Absent if `minReplicas` is set, and on a cluster, where each node has its own. */
   readonly defaultWait?: {
+    /** True while writes wait for a replica. */
+    readonly isActive: boolean;
     /** Takes the text of `INFO replication`. */
     observe(info: string): void;
     /** Returns the error to report for a failed command. */

@@ -165,6 +165,11 @@ export class BrokerConnection {
     return this.#interruptions;
   }
 
+  /** True if the default wait is known to be idle, as on a server without a replica. */
+  get skipsDefaultWait(): boolean {
+    return (this.#supervisor.current as OwnClient | undefined)?.defaultWait?.isActive === false;
+  }
+
   /** True if the server is known to refuse the command `INFO`. */
   get isInfoRefused(): boolean {
     return this.#roleCheck.isInfoRefused;

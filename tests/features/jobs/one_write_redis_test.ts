@@ -102,6 +102,16 @@ for (const kind of ["redis", "valkey"] as const) {
     test(`${kind}: ${title}`, body, { ignore });
   };
 
+  serverTest("without a replica, a repeated job changes nothing", async ({ admin, open }) => {
+    const { jobs } = await open();
+    const changeCount = async () =>
+      /rdb_changes_since_last_save:(\d+)/.exec(await admin.text("INFO", "persistence"))![1];
+    await jobs.publish(EXPORT, {}, { messageId: "export-7" });
+    const before = await changeCount();
+    await jobs.publish(EXPORT, {}, { messageId: "export-7" });
+    assert.equal(await changeCount(), before);
+  });
+
   for (const layout of LAYOUTS) {
     for (const { idKind, options } of ID_KINDS) {
       serverTest(`one script publishes a job with ${idKind} (${layout})`, async (setup) => {

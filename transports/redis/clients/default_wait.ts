@@ -100,7 +100,7 @@ export class DefaultWait {
   writeAndConfirm(write: () => Promise<RedisReply>): Promise<RedisReply> {
     if (this.#isClusterNode) this.#refreshNodeInfo();
     const reply = write();
-    if (!this.#isActive && this.#pendingNodeInfo === undefined) return reply;
+    if (!this.isActive && this.#pendingNodeInfo === undefined) return reply;
     const replicated = this.#pendingNodeInfo?.then(() => this.#joinNextWait()) ??
       this.#joinNextWait();
     // If the write itself fails, its error is the one to report.
@@ -119,7 +119,7 @@ export class DefaultWait {
     return new UnsentError("Cannot reach Redis: the master has been demoted", { cause: error });
   }
 
-  get #isActive(): boolean {
+  get isActive(): boolean {
     return this.#expectsReplica && !this.#setup.isWaitRefused;
   }
 
@@ -137,7 +137,7 @@ export class DefaultWait {
   #joinNextWait(): Promise<void> {
     return this.#queuedWait ??= this.#lastWait.then(() => {
       this.#queuedWait = undefined;
-      if (!this.#isActive) return;
+      if (!this.isActive) return;
       const wait = this.#client.call(["WAIT", "1", `${WAIT_TIMEOUT_MS}`]).then(
         (replicaCount) => this.#onWaitReply(Number(replicaCount)),
         (error) => this.#onWaitError(error),

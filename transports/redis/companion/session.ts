@@ -110,6 +110,11 @@ export class Session {
   }
 
   /** Reads a section of `INFO` from the server that has the companion's keys. */
+  /** See `BrokerConnection.skipsDefaultWait`. */
+  get skipsDefaultWait(): boolean {
+    return this.#connection?.skipsDefaultWait === true;
+  }
+
   async info(section: string, signal: AbortSignal): Promise<string> {
     const connection = await this.#waitForConnection(signal, undefined);
     return replyText(await firstOf(connection.call(["INFO", section], this.#routingKey), signal));

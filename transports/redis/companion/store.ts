@@ -83,17 +83,17 @@ export abstract class ScriptStore implements CompanionStore {
   readonly processName: string | undefined = processName();
   readonly "~waitsForReplicas": boolean;
   protected readonly keys: CompanionKeys;
-  readonly #mayWaitForReplicas: boolean;
   #lastSweep: { readonly firstName: string; readonly atMs: number } | undefined;
 
-  /**
-   * @param minReplicas The number of replicas that `run` awaits after a `confirmed` call. With
-   *   `"default"`, it waits briefly for one if the server has any.
-   */
-  constructor(keyPrefix: string, minReplicas: number | "default" = 0) {
-    this.#mayWaitForReplicas = minReplicas !== 0;
-    this["~waitsForReplicas"] = minReplicas !== "default" && minReplicas > 0;
+  /** @param minReplicas The number of replicas that `run` awaits after a `confirmed` call. */
+  constructor(keyPrefix: string, minReplicas: number = 0) {
+    this["~waitsForReplicas"] = minReplicas > 0;
     this.keys = companionKeys(keyPrefix);
+  }
+
+  /** Returns true if a `WAIT` may follow the next `confirmed` call. */
+  protected mayWaitForReplicas(): boolean {
+    return this["~waitsForReplicas"];
   }
 
   /**
@@ -200,7 +200,7 @@ export abstract class ScriptStore implements CompanionStore {
       queues,
       [
         evenIfFull ? "1" : "0",
-        this.#mayWaitForReplicas ? "1" : "0",
+        this.mayWaitForReplicas() ? "1" : "0",
         `${conditions.length}`,
         kind,
         JSON.stringify(fields),

@@ -58,7 +58,7 @@ export class RedisCompanionStore extends ScriptStore {
     reportsWarnings: boolean,
     ownQueues?: OwnQueues,
   ) {
-    super(keyPrefix, options.minReplicas ?? "default");
+    super(keyPrefix, options.minReplicas);
     this.#options = options;
     this.#reportsWarnings = reportsWarnings;
     this["~sender"] = ownQueues && {
@@ -118,6 +118,12 @@ export class RedisCompanionStore extends ScriptStore {
     const session = this.#session;
     this.#session = undefined;
     await session?.close();
+  }
+
+  /** Without `minReplicas`, the store's own client waits briefly if the server has a replica. */
+  protected override mayWaitForReplicas(): boolean {
+    if (this.#options.minReplicas !== undefined) return super.mayWaitForReplicas();
+    return this.#session?.skipsDefaultWait !== true;
   }
 
   protected run(

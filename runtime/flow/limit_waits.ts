@@ -71,8 +71,6 @@ export class LimitWaits {
   readonly #keptAsEvidence: Set<ActiveDelivery> = new Set();
   readonly #waitingSinceMs: WeakMap<ActiveDelivery, number> = new WeakMap();
   readonly #returnSchedules: Map<string, ReturnSchedule> = new BoundedMap(MAX_RETURN_SCHEDULES);
-  /** For a fair queue, the names of each counter's schedules that may still be in use. */
-  readonly #schedulesByCounter: Map<string, Set<string>> = new BoundedMap(MAX_RETURN_SCHEDULES);
 
   /** @param tryAgain Gets a group's deliveries when their wait is over, and must `remove` them. */
   constructor(env: DeliveryEnvironment, tryAgain: (deliveries: ActiveDelivery[]) => void) {
@@ -167,15 +165,11 @@ export class LimitWaits {
     const starts = cost ?? 1;
     const earliestPacedMs = nowMs + untilStartMs -
       Math.max(0, unused - waitingAhead - starts) * stepMs;
-    const scheduleName = this.#scheduleNameOf(active, name);
+    const scheduleName = keyOf ? name : this.#tenantScheduleOf(active, name);
     const previous = this.#returnSchedules.get(scheduleName);
-    // The keys of a fair queue take turns, so each gets only its part of the limit's pace.
-    const otherKeyCount = this.#noteScheduleInUse(name, scheduleName);
     const pacedMs = Math.max(
       earliestPacedMs,
-      previous && previous.returnMs > nowMs
-        ? previous.pacedMs + (otherKeyCount + 1) * starts * stepMs
-        : earliestPacedMs + otherKeyCount * starts * stepMs,
+      previous && previous.returnMs > nowMs ? previous.pacedMs + starts * stepMs : earliestPacedMs,
     );
     const returnMs = Math.max(pacedMs, nowMs + untilStartMs);
     const resetAtMs = previous?.resetAtMs ?? -Infinity;
@@ -183,23 +177,12 @@ export class LimitWaits {
     return returnMs - nowMs;
   }
 
-  /** Notes that a schedule is in use, and returns how many others of the counter are. */
-  #noteScheduleInUse(counterName: string, scheduleName: string): number {
-    if (scheduleName === counterName) return 0;
-    const names = this.#schedulesByCounter.get(counterName) ?? new Set();
-    this.#schedulesByCounter.set(counterName, names);
-    names.delete(scheduleName);
-    const nowMs = this.#env.clock.elapsed();
-    // Each call adds one name and checks the two oldest, so ended schedules drop out without a scan.
-    for (const name of names.values().take(2).toArray()) {
-      names.delete(name);
-      if ((this.#returnSchedules.get(name)?.returnMs ?? nowMs) > nowMs) names.add(name);
-    }
-    return names.add(scheduleName).size - 1;
-  }
-
-  /** In a fair queue, each key has its own schedule, so that none returns behind another's backlog. */
-  #scheduleNameOf({ placement: { key = "" } }: ActiveDelivery, counterName: string): string {
+  /**
+   * In a fair queue, each tenant has its own schedule under a limit without a key, so that none
+   * returns behind another's backlog. Such a limit stops the worker's receiving, which bounds the
+   * extra trips. A limit with a key does not.
+   */
+  #tenantScheduleOf({ placement: { key = "" } }: ActiveDelivery, counterName: string): string {
     return this.#env.flow.byKey?.fair ? `${counterName}\n${key}` : counterName;
   }
 
@@ -210,8 +193,8 @@ export class LimitWaits {
    */
   giveUpTurns(active: ActiveDelivery, counterNames: readonly string[]): void {
     const { delivery } = active;
-    for (const counterName of counterNames) {
-      const name = this.#scheduleNameOf(active, counterName);
+    const tenantSchedules = counterNames.map((name) => this.#tenantScheduleOf(active, name));
+    for (const name of new Set([...counterNames, ...tenantSchedules])) {
       const schedule = this.#returnSchedules.get(name);
       if (schedule === undefined) continue;
       if ((projectionOf(delivery.body)?.createdAtMs ?? 0) <= schedule.resetAtMs) continue;

@@ -95,6 +95,7 @@ for (
     [5_000_707, "a job that is held up after its grant asks for another"],
     [5_000_924, "a queue that receives only messages of a busy key claims no slot"],
     [5_500_113, "a worker whose own rate limit is used up holds no key's permit"],
+    [5_000_412, "a fair queue's refused backlog returns at the limit's full pace"],
     [5_500_220, "no shared grant is wasted on a message that a local limit refuses"],
     [5_000_082, "a fair queue's small tenant does not return behind another's refused backlog"],
   ] as const

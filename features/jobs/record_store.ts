@@ -252,13 +252,14 @@ export class Records {
     current: VersionedRecord,
     record: JobRecord,
     message: SentMessage,
-    ticket: Pick<Ticket, "caller" | "calledOff">,
+    { caller, calledOff }: Pick<Ticket, "caller" | "calledOff">,
   ): () => Promise<SendResult> {
-    const swap = { ...this.#toSwap(id, current, { record }), messages: [message] };
+    const { expected, timers } = this.#toSwap(id, current, { record });
+    const swap = { expected, timers, messages: [message] };
     const [entry] = swap.timers;
     const bytes = entry!.data.length + message.message.body.length;
     return async () => {
-      const result = await this.sending!.write(swap, { ...ticket, id: entry!.id, bytes });
+      const result = await this.sending!.write(swap, { caller, calledOff, id: entry!.id, bytes });
       if (result === true) this.#announce(swap, { record });
       return result;
     };

@@ -100,7 +100,10 @@ export class CallBatcher<Request, Answer> {
     const { place } = this.#calls;
     const laneKey = place ?? ticket.caller;
     if (laneKey === undefined) return this.#sendAlone(request, ticket);
-    const queued = { ...Promise.withResolvers<Answer>(), ...ticket, request };
+    // Spreading these would be several times slower, and this runs for every job.
+    const { promise, resolve, reject } = Promise.withResolvers<Answer>();
+    const { id, bytes = 0, evenIfFull, calledOff } = ticket;
+    const queued = { promise, resolve, reject, id, bytes, evenIfFull, calledOff, request };
     const lane = this.#lanes.get(laneKey) ??
       { unsent: new Set(), loopCount: 0, isCollecting: false };
     this.#lanes.set(laneKey, lane);

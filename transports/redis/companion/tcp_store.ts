@@ -76,7 +76,9 @@ export class RedisCompanionStore extends ScriptStore {
     signal: AbortSignal,
     evenIfFull: boolean,
   ): Promise<readonly boolean[] | undefined> {
-    const withDeletions = swaps.map(({ expected, timers, messages }) => {
+    const withDeletions = swaps.map((swap) => {
+      const { expected, timers, messages } = swap;
+      if (messages.every(({ replaces }) => replaces === undefined)) return swap;
       const deletions = messages.flatMap(({ replaces }) =>
         replaces ? { ...replaces, dueAtMs: 0, data: DELETED } : []
       );

@@ -17,7 +17,7 @@
  *
  * A name's `ReturnSchedule` starts over when the worker meets a cancelled job. It outlives a backlog
  * whose timers were dropped, because the worker never sees those messages again. In a fair queue,
- * a name has one schedule for each `concurrency.key`.
+ * a limit without a key has one schedule for each `concurrency.key`.
  *
  * @module
  */

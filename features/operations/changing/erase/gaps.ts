@@ -5,9 +5,13 @@
  */
 
 import type { ErasureGap } from "../../model/erasure.ts";
-import type { Job } from "./job_trees.ts";
 
 type Reason = ErasureGap["reason"];
+
+interface NamedJob {
+  readonly id: string;
+  readonly traits: { readonly queue: string | null };
+}
 
 /** Maximum number of gaps of one kind that are named singly. */
 const MAX_NAMED_GAPS = 50;
@@ -47,7 +51,7 @@ export function queueGap(
 }
 
 export function jobGap(
-  { id, traits: { queue } }: Job,
+  { id, traits: { queue } }: NamedJob,
   reason: Reason,
   text: string,
   nextStep: string,

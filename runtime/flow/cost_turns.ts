@@ -141,6 +141,11 @@ export class CostTurns {
     return this.#largeTurns.get(name)?.promise === this.#promiseOf(active, name);
   }
 
+  /** Returns true for a large delivery that has been promised a start. */
+  awaitsTurn(active: ActiveDelivery, name: string): boolean {
+    return this.#promiseOf(active, name) !== undefined && this.#isLarge(active);
+  }
+
   /** Returns true once for each renewal of a delivery's turn, so that it can check for a cancel. */
   isDueForCheck(active: ActiveDelivery, name: string): boolean {
     const promise = this.#promiseOf(active, name);

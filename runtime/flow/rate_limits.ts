@@ -201,6 +201,13 @@ export class RateLimits {
     );
   }
 
+  /** Returns true if a delivery with a large cost would lose its promised start by leaving. */
+  awaitsTurn(active: ActiveDelivery): boolean {
+    return this.#costCounters.some((counter) =>
+      counter.turns.awaitsTurn(active, counterNameFor(counter, active) ?? "")
+    );
+  }
+
   /** Called when a delivery leaves the worker until a booked time. */
   forgetPromises(active: ActiveDelivery): void {
     for (const counter of this.#costCounters) {

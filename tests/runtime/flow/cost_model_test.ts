@@ -15,10 +15,10 @@ import { drawScenario, runScenario } from "./cost_model.ts";
 
 /**
  * Together, these have every kind of sharing, order and handler, and seed 9 has an hourly quota. In
- * 17, 48, 57 and 91, the costly message is in the lower queue of a strict order. In 216, the
+ * 17, 48, 57, 91 and 439, the costly message is in the lower queue of a strict order. In 216, the
  * higher queue's backlog ends within a period, and in 221 and 398 one worker could hoard a backlog.
  */
-const SEEDS = [1, 3, 4, 9, 10, 17, 18, 34, 43, 48, 55, 57, 91, 216, 221, 398];
+const SEEDS = [1, 3, 4, 9, 10, 17, 18, 34, 43, 48, 55, 57, 91, 216, 221, 398, 439];
 
 for (const seed of SEEDS) {
   const scenario = drawScenario(seed);

@@ -10,9 +10,24 @@ import assert from "node:assert/strict";
 import { BabelQueue, memory, type RunOptions } from "@bq/core";
 import { MemoryCompanionStore } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
-import { key, URN, withFleet } from "../../features/companion/fleet_fixture.ts";
+import { type Fleet, key, URN, withFleet } from "../../features/companion/fleet_fixture.ts";
 import { test } from "../../fixtures/harness.ts";
 import { Chance } from "../../simulation/chance.ts";
+
+/** A rate limit store that counts its grants. `delayOf` gets the count so far, or 0 for a refusal. */
+function countingStore({ clock }: Fleet, delayOf?: (grantCount: number) => number) {
+  const windows = new MemoryCompanionStore().rateLimits(clock);
+  const store = {
+    grantCount: 0,
+    async take(...args: Parameters<typeof windows.take>) {
+      const grant = await windows.take(...args);
+      store.grantCount += grant.taken;
+      if (delayOf) await clock.sleep(delayOf(grant.taken && store.grantCount));
+      return grant;
+    },
+  };
+  return store;
+}
 
 const DOCUMENT = "urn:babel:docs:document";
 const QUOTA = { max: 3, perMs: 60_000, shared: true };
@@ -54,23 +69,14 @@ for (
 ) {
   test(`with ${what}, a shared limit keeps its gaps, and uses ${grants} grants for 4 starts`, () =>
     withFleet(async (fleet) => {
-      const windows = new MemoryCompanionStore().rateLimits(fleet.clock);
-      let grantCount = 0;
-      const store: typeof windows = {
-        async take(name, request) {
-          const grant = await windows.take(name, request);
-          grantCount += grant.taken;
-          await fleet.clock.sleep(delayOf(grant.taken && grantCount));
-          return grant;
-        },
-      };
+      const store = countingStore(fleet, delayOf);
       await fleet.publish(4, () => ({ ms: 0 }));
       fleet.start({ rateLimit: { max: 1, perMs: 2_000, store } });
       await fleet.clock.advance(30_000);
 
       const gapsMs = fleet.runs.slice(1).map(({ fromMs }, n) => fromMs - fleet.runs[n]!.fromMs);
       assert.ok(gapsMs.length === 3 && Math.min(...gapsMs) >= 2_000, `the gaps were ${gapsMs}`);
-      assert.equal(grantCount, grants);
+      assert.equal(store.grantCount, grants);
     }));
 }
 
@@ -92,7 +98,10 @@ test("a store whose answers take 0 to 800 ms at random has over 90 % of its gran
     await fleet.clock.advance(120_000);
 
     const startCount = fleet.runs.length;
-    assert.ok(startCount > 0.9 * grantCount, `${startCount} of ${grantCount} grants were used`);
+    assert.ok(
+      startCount > 0.9 * grantCount,
+      `${startCount} of ${grantCount} grants were used`,
+    );
   }));
 
 test("each stall that delays the grants of several keys discards them all", () =>
@@ -128,15 +137,7 @@ for (
 ) {
   test(`if a plugin ${what}, a shared limit keeps its gaps, and uses ${grants} grants for 4 starts`, () =>
     withFleet(async (fleet) => {
-      const windows = new MemoryCompanionStore().rateLimits(fleet.clock);
-      let grantCount = 0;
-      const store: typeof windows = {
-        async take(name, request) {
-          const grant = await windows.take(name, request);
-          grantCount += grant.taken;
-          return grant;
-        },
-      };
+      const store = countingStore(fleet);
       await fleet.publish(4, () => ({ ms: 0 }));
       const { bq, work } = fleet.member({ rateLimit: { max: 1, perMs: 2_000, store } });
       let runCount = 0;
@@ -147,7 +148,7 @@ for (
 
       const gapsMs = fleet.runs.slice(1).map(({ fromMs }, n) => fromMs - fleet.runs[n]!.fromMs);
       assert.ok(gapsMs.length === 3 && Math.min(...gapsMs) >= 2_000, `the gaps were ${gapsMs}`);
-      assert.equal(grantCount, grants);
+      assert.equal(store.grantCount, grants);
       assert.deepEqual(fleet.runs.map(({ attempt }) => attempt), [1, 1, 1, 1]);
     }));
 }

@@ -8,8 +8,8 @@
 import { BabelQueue, type BabelQueueOptions, memory, MemoryStore } from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
 import { type FakeClock, fakeClock, type Recorder, recorder } from "@bq/core/testing";
-import type { Clock } from "@bq/core/transport";
-import type { KeyOf } from "@bq/core/types";
+import type { Clock, Transport } from "@bq/core/transport";
+import type { KeyOf, RateLimitStore } from "@bq/core/types";
 import { advanceUntilSettled } from "../../fixtures/client.ts";
 import { Chance } from "../../simulation/chance.ts";
 
@@ -57,6 +57,8 @@ export class Fleet {
     await this.clock.sleep(1);
     return answer;
   };
+  /** Changes the broker, as the members that are created afterwards see it. */
+  wrapTransport = (transport: Transport): Transport => transport;
   readonly #queues = new MemoryStore();
   readonly #publisher = new BabelQueue(memory({ store: this.#queues }), { clock: this.clock });
   readonly #living: Set<BabelQueue> = new Set([this.#publisher]);
@@ -92,7 +94,7 @@ export class Fleet {
       },
     });
     const seen = recorder();
-    const bq = new BabelQueue(memory({ store: this.#queues }), {
+    const bq = new BabelQueue(this.wrapTransport(memory({ store: this.#queues })), {
       clock,
       random: () => this.#chance.next(),
       companion: defineCompanion(remoteStore),
@@ -117,6 +119,23 @@ export class Fleet {
         const ownRuns = this.runs.filter((run) => run.worker === worker);
         for (const run of ownRuns) run.toMs = Math.min(run.toMs, clock.elapsed());
       },
+    };
+  }
+
+  /** Makes a call to a server that is `roundTripMs` away. */
+  async callAway<T>(roundTripMs: number, call: () => T | PromiseLike<T>): Promise<T> {
+    await this.clock.sleep(roundTripMs / 2);
+    const answer = await call();
+    await this.clock.sleep(roundTripMs / 2);
+    return answer;
+  }
+
+  /** Returns the fleet's rate limits as a `store` that is `roundTripMs` away. */
+  rateLimitStore(roundTripMs: number): RateLimitStore {
+    const limits = this.store.rateLimits(this.clock);
+    return {
+      take: (name, request) => this.callAway(roundTripMs, () => limits.take(name, request)),
+      pause: (name, forMs) => this.callAway(roundTripMs, () => limits.pause!(name, forMs)),
     };
   }
 

@@ -14,7 +14,7 @@
 
 import type { BabelQueue, JsonObject, RunOptions } from "@bq/core";
 import { Jobs } from "@bq/core/jobs";
-import type { RateLimitOptions, RateLimitStore } from "@bq/core/types";
+import type { RateLimitOptions } from "@bq/core/types";
 import { type Fleet, URN, withFleet } from "../../features/companion/fleet_fixture.ts";
 import { Chance } from "../../simulation/chance.ts";
 
@@ -148,7 +148,7 @@ class Trial {
       perMs,
       ...(keys > 0 && { key: ({ data }) => data["key"] }),
       ...(sharing === "companion" && { shared: true }),
-      ...(sharing === "remote" && { store: remoteStoreOf(this.#fleet) }),
+      ...(sharing === "remote" && { store: this.#fleet.rateLimitStore(ROUND_TRIP_MS) }),
     };
     const cost: RateLimitOptions["cost"] = ({ data: { n, tokens } }) => {
       if (!this.arrivedAtMs.has(n)) this.arrivedAtMs.set(n, this.#fleet.clock.elapsed());
@@ -205,20 +205,6 @@ class Trial {
   counterOf({ worker, key }: Start): string {
     return `${this.#scenario.sharing === "local" ? worker : "all"} ${key}`;
   }
-}
-
-function remoteStoreOf({ store, clock }: Fleet): RateLimitStore {
-  const limits = store.rateLimits(clock);
-  const carry = async <T>(call: () => T | PromiseLike<T>): Promise<T> => {
-    await clock.sleep(ROUND_TRIP_MS / 2);
-    const answer = await call();
-    await clock.sleep(ROUND_TRIP_MS / 2);
-    return answer;
-  };
-  return {
-    take: (name, request) => carry(() => limits.take(name, request)),
-    pause: (name, forMs) => carry(() => limits.pause!(name, forMs)),
-  };
 }
 
 function startsBetween(starts: readonly Start[], fromMs: number, toMs: number): Start[] {

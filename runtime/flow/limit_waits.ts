@@ -44,6 +44,8 @@ interface WaitGroup {
   readonly name: string;
   readonly deliveries: Set<ActiveDelivery>;
   readonly waitMs: number;
+  /** True if a limit without a key has refused them, and not for their cost. */
+  readonly isWithoutKey: boolean;
   readonly deadline: Deadline | undefined;
 }
 
@@ -80,6 +82,24 @@ export class LimitWaits {
 
   get size(): number {
     return this.#groupByDelivery.size;
+  }
+
+  /** The number of deliveries that wait for a limit of the whole queue. `costs` counts its own. */
+  get countWithoutKey(): number {
+    return this.#groups.values().filter(({ isWithoutKey }) => isWithoutKey)
+      .reduce((sum, { deliveries }) => sum + deliveries.size, 0);
+  }
+
+  /** Returns the deliveries whose next try is due by `untilMs`, and the time of the next other try. */
+  dueBy(untilMs: number): { readonly due: ActiveDelivery[]; readonly nextAtMs: number } {
+    const due: ActiveDelivery[] = [];
+    let nextAtMs = Infinity;
+    for (const { deliveries, deadline, waitMs } of this.#groups.values()) {
+      if (deadline === undefined || waitMs === Infinity) continue;
+      if (deadline.atMs <= untilMs) due.push(...deliveries);
+      else nextAtMs = Math.min(nextAtMs, deadline.atMs);
+    }
+    return { due, nextAtMs };
   }
 
   /** How many deliveries wait here to preserve the broker's count. `Backlog` adds room for them. */
@@ -250,7 +270,8 @@ export class LimitWaits {
       : name;
   }
 
-  #createGroup(name: string, { waitMs, isPause, undecided, shortage }: Refusal): WaitGroup {
+  #createGroup(name: string, refusal: Refusal): WaitGroup {
+    const { limit, waitMs, isPause, undecided, shortage } = refusal;
     const { deadlines, options: { retry: { maxLocalDelayMs } } } = this.#env;
     const deliveries = new Set<ActiveDelivery>();
     const tryAgain = (): void => this.#tryAgain([...deliveries]);
@@ -259,8 +280,9 @@ export class LimitWaits {
       Math.min(shortage?.retryMs ?? waitMs, Math.max(maxLocalDelayMs, 1_000)),
       tryAgain,
     );
+    const isWithoutKey = !limit.key && !shortage;
     // A pause counts as endless, so that a shutdown does not wait for it.
-    return { name, deliveries, deadline, waitMs: isPause ? Infinity : waitMs };
+    return { name, deliveries, deadline, isWithoutKey, waitMs: isPause ? Infinity : waitMs };
   }
 
   /** Resets a delivery's waiting time, because the limit admitted it but it could not run. */

@@ -11,6 +11,9 @@
  * Other workers cannot use the permit of an admitted delivery. So only the oldest deliveries are
  * admitted, hardly more than can start, and a permit is taken back if it is due to another worker.
  *
+ * If the store is far away, the worker asks for both permits together, and shortly before a rate
+ * limit's wait is over. Otherwise the store's round trips would add to each of the limit's periods.
+ *
  * @module
  */
 
@@ -23,6 +26,7 @@ import type { CapKey, CompanionLink, PermitHolder } from "../delivery/companion_
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import { MAX_DEPENDENCY_WAIT_MS } from "../delivery/mode.ts";
 import { Permit, RunPermits } from "../delivery/permit.ts";
+import type { LimitWaits } from "./limit_waits.ts";
 
 /** How long a silent worker keeps its permits if its deliveries have no lease. */
 const DEFAULT_LEASE_MS = 90_000;
@@ -33,6 +37,12 @@ const DEFAULT_LEASE_MS = 90_000;
  */
 const HANDOVER_MS = 40;
 
+/** If a permit takes at least this long to get, the worker asks before a rate limit's wait is over. */
+const MIN_LEAD_MS = 10;
+
+/** Allows for jitter, and for a write that loses a race. */
+const LEAD_FACTOR = 1.5;
+
 /** What the permits need to know of their worker. */
 export interface PermitWaitsOwner {
   /** The free slots, apart from those that other queues claim. */
@@ -40,8 +50,8 @@ export interface PermitWaitsOwner {
   busySlots(): number;
   /** False while the gate is closed, or the deliveries that wait are about to be requeued. */
   mayStart(): boolean;
-  /** True while the worker has used up a rate limit of its own, so that it needs no permit. */
-  isSpent(): boolean;
+  /** How long the worker needs no permit, because it has used up a rate limit of its own. */
+  spentMs(): number;
   /** How long the rate limits would hold back a message like this one. See `RateLimits.knownWaitMs`. */
   limitWaitMs(active: ActiveDelivery, countsKeys: boolean): number;
   /** The number of messages that the worker receives before a slot is free. */
@@ -52,6 +62,7 @@ export interface PermitWaitsOwner {
 
 /** What the permits need from the `Backlog`. */
 export interface PermitBacklog {
+  readonly limitWaits: Pick<LimitWaits, "dueBy">;
   /** Returns the number of deliveries and batches that need only a slot and a total permit. */
   readyCount(): number;
   /** Returns the members of the batch that a delivery would join now. */
@@ -86,6 +97,7 @@ export class PermitWaits {
   readonly #waiting: Set<ActiveDelivery> = new Set();
   readonly #admitted: Set<ActiveDelivery> = new Set();
   #starvationTimer: Deadline | undefined;
+  #leadTimer: Deadline | undefined;
   /** The longest lease with which a delivery has arrived. */
   #leaseMs = 0;
 
@@ -122,6 +134,12 @@ export class PermitWaits {
 
   get #lacksTotal(): boolean {
     return this.#caps.max !== undefined && (this.holder?.idle(null) ?? 0) <= 0;
+  }
+
+  /** How long before the end of a rate limit's wait the worker asks for permits. */
+  get #leadMs(): number {
+    const { gainMs } = this.holder!;
+    return gainMs < MIN_LEAD_MS ? 0 : LEAD_FACTOR * gainMs;
   }
 
   /** True if no handler runs, and the store has refused a permit or is failing. */
@@ -201,7 +219,7 @@ export class PermitWaits {
     const { holder } = this;
     if (holder === undefined) return;
     const mayStart = this.#owner.mayStart();
-    const isSpent = this.#owner.isSpent();
+    const isSpent = this.#owner.spentMs() > this.#leadMs;
     // A spent worker asks for no total permit, so a key's permit would be of no use to a delivery.
     const mayAdmit = mayStart && !(isSpent && this.#caps.max !== undefined);
     for (const active of this.#admitted) {
@@ -217,15 +235,33 @@ export class PermitWaits {
       if (!holder.isFull(this.#missingCap(active)!)) this.expectedCount++;
     }
     const readyCount = Math.min(this.#backlog.readyCount(), this.#owner.unclaimedSlots());
-    if (mayStart && this.#caps.max !== undefined && readyCount > 0) {
-      demand.set(null, readyCount + (demand.get(null) ?? 0));
-    }
+    if (mayStart && this.#caps.max !== undefined && readyCount > 0) addTo(demand, null, readyCount);
     // A key's permit is free before its delivery is settled, and a lower queue must not slip in then.
     for (const key of mayStart && this.#hasGroupKeyCap ? this.#backlog.keysAboutToAdvance() : []) {
-      demand.set(key, (demand.get(key) ?? 0) + 1);
+      addTo(demand, key, 1);
     }
+    if (mayStart && this.#leadMs > 0) this.#askInAdvance(demand);
     holder.want(isSpent ? new Map() : demand, this.#leaseMs);
     this.#watchStarvation();
+  }
+
+  /** Adds to `demand` what deliveries will need by the time that a distant store has granted it. */
+  #askInAdvance(demand: Map<CapKey, number>): void {
+    const { clock, deadlines, wake } = this.#env;
+    const leadMs = this.#leadMs;
+    const nowMs = clock.elapsed();
+    const { due, nextAtMs } = this.#backlog.limitWaits.dueBy(nowMs + leadMs);
+    const room = Math.max(0, this.#owner.unclaimedSlots() - this.#backlog.readyCount());
+    for (const active of due.sort(byArrival).slice(0, room)) {
+      const key = this.#missingCap(active);
+      if (typeof key === "string") addTo(demand, key, 1);
+    }
+    const totalCount = Math.min(room, due.length + this.expectedCount);
+    if (this.#caps.max !== undefined && totalCount > 0) addTo(demand, null, totalCount);
+    const spentMs = this.#owner.spentMs();
+    const waitMs = spentMs > leadMs ? spentMs : nextAtMs - nowMs;
+    deadlines.remove(this.#leadTimer);
+    this.#leadTimer = deadlines.add(waitMs - leadMs, wake);
   }
 
   #mustGiveUpPermits(active: ActiveDelivery): boolean {
@@ -320,7 +356,7 @@ export class PermitWaits {
     return giveBack && new Permit(() => {
       // The total permit can serve another key, so the limits with a key do not keep it idle.
       const countsKeys = key !== null;
-      giveBack(() => this.#owner.limitWaitMs(active, countsKeys) > HANDOVER_MS);
+      giveBack(() => this.#owner.limitWaitMs(active, countsKeys) > HANDOVER_MS + this.#leadMs);
       this.#env.wake();
     });
   }
@@ -345,6 +381,10 @@ export class PermitWaits {
 /** Returns true for a delivery that needs a slot of its own in the ordinary way. */
 function isSingle({ placement }: ActiveDelivery): boolean {
   return placement.batchRoute === undefined && !placement.suspect;
+}
+
+function addTo(demand: Map<CapKey, number>, key: CapKey, count: number): void {
+  demand.set(key, (demand.get(key) ?? 0) + count);
 }
 
 function byArrival(a: ActiveDelivery, b: ActiveDelivery): number {

@@ -234,13 +234,15 @@ export class RateLimits {
     return waitMs;
   }
 
-  /** True if a limit of this client alone admits no start, although other workers may have some. */
-  get isExhaustedLocally(): boolean {
-    return this.#localCounters.some(({ limit, name }) => {
-      if (limit.key) return false;
-      const { left, undecided } = this.#localCapacity(limit, name);
-      return left <= 0 && !undecided;
-    });
+  /** How long a limit of this client alone admits no start, although other workers may have some. */
+  get exhaustedLocallyMs(): number {
+    let exhaustedMs = 0;
+    for (const { limit, name } of this.#localCounters) {
+      if (limit.key) continue;
+      const { left, waitMs, undecided } = this.#localCapacity(limit, name);
+      if (left <= 0 && !undecided) exhaustedMs = Math.max(exhaustedMs, waitMs);
+    }
+    return exhaustedMs;
   }
 
   /**

@@ -22,6 +22,7 @@ import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { Clock } from "../../core/clock.ts";
 import { ConnectionError } from "../../core/errors.ts";
 import { asError } from "../../core/thrown.ts";
+import { RoundTrip } from "../../internal/util/round_trip.ts";
 import { isReadOnly, MAX_READ_ONLY_WAIT_MS } from "../../internal/util/sql_errors.ts";
 import {
   backOffMs,
@@ -43,8 +44,9 @@ const MAX_BACK_OFF_MS = 5_000;
 /**
  * Requests are merged only up to this fraction of the limit. If a process stalls after a grant, its
  * messages start late, in another period. The fraction bounds how far that can exceed the limit.
+ * A distant store needs more, up to `distant`, for one call at a time to keep the limit's pace.
  */
-const MAX_MERGED_FRACTION = 0.02;
+const MERGED_FRACTION = { near: 0.02, distant: 0.25 } as const;
 /** Maximum number of names whose last answer is remembered. The oldest are forgotten. */
 const MAX_REMEMBERED_NAMES = 10_000;
 
@@ -120,6 +122,7 @@ export class SharedLimit {
   #retryAtMs = -Infinity;
   /** Times the first call, and those that grant a start. */
   readonly #callTimes: UsualDelay = new UsualDelay();
+  readonly #roundTrip: RoundTrip = new RoundTrip();
 
   constructor(limit: RateLimitOptions, store: RateLimitStore, env: SharedLimitEnvironment) {
     this.#limit = limit;
@@ -225,8 +228,8 @@ export class SharedLimit {
 
   async #serveRequests(name: string): Promise<void> {
     const requests = this.#requestsByName.get(name)!;
-    const maxMergedCount = this.#limit.max * MAX_MERGED_FRACTION;
     while (requests.length > 0) {
+      const maxMergedCount = this.#maxMergedCount;
       const mergedRequests = [requests.shift()!];
       let count = mergedRequests[0]!.count;
       while (requests.length > 0 && count + requests[0]!.count <= maxMergedCount) {
@@ -250,6 +253,13 @@ export class SharedLimit {
     }
     this.#requestsByName.delete(name);
     this.#env.changed();
+  }
+
+  get #maxMergedCount(): number {
+    const { max, perMs } = this.#limit;
+    // Twice the limit's pace lets the worker catch up.
+    const neededFraction = 2 * this.#roundTrip.ms / perMs;
+    return max * Math.min(Math.max(neededFraction, MERGED_FRACTION.near), MERGED_FRACTION.distant);
   }
 
   /** Calls the store, remembers its answer, and returns the number of starts that it granted. */
@@ -291,6 +301,7 @@ export class SharedLimit {
       this.failure = undefined;
       const nowMs = clock.elapsed();
       const durationMs = nowMs - calledAtMs;
+      this.#roundTrip.record(durationMs);
       if (taken > 0 || usualMs === undefined) this.#callTimes.record(calledAtMs, nowMs);
       const isVoid = taken > 0 && isLate(durationMs - (usualMs ?? durationMs), perMs);
       return isVoid ? this.#ask(name, request) : { taken, left, waitMs, unused };

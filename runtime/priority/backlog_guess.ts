@@ -11,6 +11,9 @@
  * one after another. So for a while after each, an arrival ends the drained state only if a count
  * confirms it, and no slot waits for that count.
  *
+ * The broker may count messages that only other workers can get, as in their partitions. Once counted
+ * messages have failed to come, the queue no longer waits for any, until a request is filled in time.
+ *
  * @module
  */
 
@@ -20,7 +23,7 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
 /** Requested messages are late after this time, plus two round trips. */
 const MARGIN_MS = 10;
 
-/** The broker may count messages that only other workers can get, as in their partitions. */
+/** The longest wait for messages that the broker has counted, or cannot count. */
 const MAX_WAIT_MS = 1_000;
 
 /** Replaces `MAX_WAIT_MS` for a counted backlog at the start, when subscribing may take seconds. */
@@ -51,12 +54,16 @@ interface Request {
 /** One queue's guess. Times are by `Clock.elapsed`. */
 export class BacklogGuess {
   isDrained = false;
+  /** True if more than a single message has shown the backlog since the queue was last drained. */
+  isConfirmed = false;
   readonly #env: DeliveryEnvironment;
   /** Returns the number of waiting messages, or 0 if that would say nothing. */
   readonly #count: () => Promise<number>;
   #request: Request | undefined;
   /** True until the first message arrives, or the queue is first drained. */
   #isStarting = true;
+  /** False while the broker seems to count messages that this worker cannot get. */
+  #trustsCount = true;
   #roundTripMs = 2;
   #nextCountAtMs = -Infinity;
   /** When an arrival last ended the drained state. */
@@ -95,11 +102,15 @@ export class BacklogGuess {
       this.isDrained = false;
       this.#guessedAtMs = nowMs;
     } else if (mayEndDrain && nowMs >= this.#nextCountAtMs) void this.#checkForBacklog();
+    if (!this.isDrained && usableCount > 1) this.isConfirmed = true;
     if (this.#request === undefined) return;
     this.#request.arrived += messageCount;
     this.#request.usable += usableCount;
-    if (this.#request.usable >= this.#request.wanted) this.#stopTiming();
-    else if (this.#request.arrived === this.#request.counted) this.#markDrained();
+    if (this.#request.usable >= this.#request.wanted) {
+      this.isConfirmed = true;
+      this.#trustsCount = true;
+      this.#stopTiming();
+    } else if (this.#request.arrived === this.#request.counted) this.#markDrained();
   }
 
   async #checkForBacklog(): Promise<void> {
@@ -108,6 +119,7 @@ export class BacklogGuess {
     // One message may be the trickle's next.
     if (count <= 1) return;
     this.isDrained = false;
+    this.isConfirmed = true;
     this.#env.wake();
   }
 
@@ -122,9 +134,10 @@ export class BacklogGuess {
       2 * this.#roundTripMs + 1,
       RECOUNT_MS,
     );
-    if (count !== 0) this.#nextCountAtMs = clock.elapsed() + RECOUNT_MS;
+    if (count === 0) this.#trustsCount = true;
+    else this.#nextCountAtMs = clock.elapsed() + RECOUNT_MS;
     if (request === undefined || request !== this.#request) return;
-    if (count === 0) return this.#markDrained();
+    if (count === 0 || !this.#trustsCount) return this.#markDrained();
     // If the broker cannot count, only `MAX_WAIT_MS` ends the wait.
     if (count === undefined) return;
     request.counted = request.arrived + count;
@@ -133,7 +146,10 @@ export class BacklogGuess {
 
   #giveUp(): void {
     const { sinceMs, counted, timers } = this.#request!;
-    if (!this.#isStarting || counted === undefined) return this.#markDrained();
+    if (!this.#isStarting || counted === undefined) {
+      if (counted !== undefined) this.#trustsCount = false;
+      return this.#markDrained();
+    }
     timers.push(this.#env.deadlines.at(sinceMs + MAX_FIRST_WAIT_MS, () => this.#markDrained()));
   }
 
@@ -142,6 +158,7 @@ export class BacklogGuess {
     const wastedMs = this.#env.clock.elapsed() - this.#request!.sinceMs;
     this.#doubtsUntilMs = this.#guessedAtMs + Math.min(MAX_DOUBT_MS, wastedMs / MAX_WASTED_SHARE);
     this.isDrained = true;
+    this.isConfirmed = false;
     this.#stopTiming();
     this.#env.wake();
   }

@@ -30,6 +30,9 @@ export class GroupPermits<User extends PermitUser> {
       get holdsUpOthers(): boolean {
         return holder.holdsUpOthers;
       },
+      get gainMs(): number {
+        return holder.gainMs;
+      },
       idle: (key) => holder.idle(key),
       isRenewed: (key) => holder.isRenewed(key),
       isFull: (key) => holder.isFull(key),

@@ -31,6 +31,10 @@ export class KeyPermits implements PermitHolder {
     return this.#shared?.holdsUpOthers === true;
   }
 
+  get gainMs(): number {
+    return this.#shared?.gainMs ?? 0;
+  }
+
   idle(key: CapKey): number {
     return Math.min(this.#idleHere(key), this.#sharedFor(key)?.idle(key) ?? Infinity);
   }

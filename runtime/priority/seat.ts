@@ -68,6 +68,8 @@ export interface SeatOwner {
   /** The slots that the queue's own cap leaves. */
   ownSlots(): number;
   prefetch(): Pick<Prefetch, "count" | "meanRunMs">;
+  /** See `HeadStart.room`. */
+  headStart(): number;
   /** True while a delivery waits for a failed dependency. */
   isBackingOff(): boolean;
   /** False if the worker is stopping, or cannot reach the broker. */
@@ -113,6 +115,11 @@ export class Seat {
     this.#env.wake();
   }
 
+  /** True if the queue is known to be empty. The last queue of a strict order never is. */
+  get isDrained(): boolean {
+    return this.#guess?.isDrained === true;
+  }
+
   isBehind(other: Seat): boolean {
     return this.#startsBefore(other) > 0;
   }
@@ -145,7 +152,7 @@ export class Seat {
   }
 
   get #mayHaveBacklog(): boolean {
-    return this.#guess?.isDrained !== true && this.#owner.mayReceive();
+    return !this.isDrained && this.#owner.mayReceive();
   }
 
   /** The starts of the group's rate limit that the queue keeps for messages that wait for a key. */
@@ -161,7 +168,14 @@ export class Seat {
     const { meanRunMs } = owner.prefetch();
     const keptStarts = this.#rateClaim.keptStarts(meanRunMs, owner.busySlots(), meanCost);
     // A refused message makes way for its key's next, so their number overstates what can start.
-    return Math.max(Number(this.#hasRefusedMessages), keptStarts);
+    return Math.max(Number(this.#hasRefusedMessages), Math.min(keptStarts, this.#knownDemand));
+  }
+
+  /** The most messages that the queue is known to have. A trickle has only those in the worker. */
+  get #knownDemand(): number {
+    const { heldUp, limitWaits, size } = this.#owner.backlog();
+    // Messages that wait for their key confirm nothing to the guess, but may have a backlog too.
+    return this.#guess?.isConfirmed || heldUp > limitWaits.size ? Infinity : size;
   }
 
   get #hasRefusedMessages(): boolean {
@@ -212,9 +226,13 @@ export class Seat {
 
   /** How many handlers the slots and the rate limits leave for this queue. */
   get #available(): number {
+    return this.#availableWith(0);
+  }
+
+  #availableWith(furtherStarts: number): number {
     const { limits } = this.#owner.gate;
     const unclaimedStarts = limits ? limits.allowance().left - this.#startsAhead : Infinity;
-    return Math.min(this.freeSlots - this.#claimsAhead, unclaimedStarts);
+    return Math.min(this.freeSlots - this.#claimsAhead, unclaimedStarts + furtherStarts);
   }
 
   /** Like `#available`, but also within the permits of a shared total cap. */
@@ -261,11 +279,11 @@ export class Seat {
   /** How many more handler calls the worker may receive messages for. */
   get runsToReceive(): number {
     const owner = this.#owner;
-    const available = this.#available;
+    const available = this.#availableWith(owner.headStart());
     const prefetchCount = this.#isOutranked ? 0 : owner.prefetch().count;
     const wanted = Math.ceil(this.#share * (Math.max(0, available) + prefetchCount));
     const isFailing = owner.gate.probing || owner.isBackingOff();
-    const watches = this.#guess?.isDrained === true && !this.#isGroupStuck && !this.#isOutranked;
+    const watches = this.isDrained && !this.#isGroupStuck && !this.#isOutranked;
     return Math.max(wanted, Number(isFailing || watches)) - owner.backlog().readyRuns;
   }
 
@@ -273,7 +291,7 @@ export class Seat {
   get #isOutranked(): boolean {
     if (this.#weight !== undefined) return false;
     return this.#available <= 0 && this.#group.seats.some((seat) => {
-      if (seat.#rank >= this.#rank || seat.#guess!.isDrained) return false;
+      if (seat.#rank >= this.#rank || seat.isDrained) return false;
       return seat.#claim > 0 || seat.#owner.busySlots() >= this.#group.order.flow.concurrency;
     });
   }
@@ -343,7 +361,7 @@ export class Seat {
   /** False for a drained queue that only watches, whose passes would have nothing to do. */
   get #wantsRoom(): boolean {
     const owner = this.#owner;
-    return !this.#guess?.isDrained || owner.backlog().size > 0 || owner.requestedCount() === 0;
+    return !this.isDrained || owner.backlog().size > 0 || owner.requestedCount() === 0;
   }
 
   #updateRateClaim(): void {
@@ -413,7 +431,7 @@ export class Seat {
     const group = this.#group;
     group.progressAtMs = Math.max(group.progressAtMs, ownProgressAtMs);
     const activeAtMs = Math.max(group.startedAtMs, group.progressAtMs);
-    const isEmpty = this.#guess?.isDrained && this.#owner.backlog().size === 0;
+    const isEmpty = this.isDrained && this.#owner.backlog().size === 0;
     if (isEmpty || !this.isHeldBack) return { reason: undefined, activeAtMs };
     const isStuck = this.freeSlots <= 0 &&
       this.#env.clock.elapsed() - activeAtMs >= this.#env.options.stallAfterMs;

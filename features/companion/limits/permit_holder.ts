@@ -12,6 +12,7 @@
 import { sleepInBackground } from "../../../core/clock.ts";
 import { asError } from "../../../core/thrown.ts";
 import { uuid } from "../../../core/uuid.ts";
+import { RoundTrip } from "../../../internal/util/round_trip.ts";
 import type {
   CapKey,
   CompanionHost,
@@ -56,6 +57,7 @@ export class StoredPermits implements PermitHolder {
   readonly #onChange: () => void;
   readonly #worker: string = uuid().replaceAll("-", "").slice(-16);
   readonly #phaseMs: number;
+  readonly #read: RoundTrip = new RoundTrip();
   #writeCount = 0;
   #leaseMs = 0;
   /** Every cap that the worker needs or sweeps, by id. */
@@ -98,6 +100,11 @@ export class StoredPermits implements PermitHolder {
 
   get holdsUpOthers(): boolean {
     return this.#someCap((cap) => cap.inUse > 0 && (cap.isFull || cap.isWantedByOthers));
+  }
+
+  get gainMs(): number {
+    // A sync reads, and then writes.
+    return 2 * this.#read.ms;
   }
 
   #someCap(test: (cap: Cap) => boolean): boolean {
@@ -240,12 +247,14 @@ export class StoredPermits implements PermitHolder {
   async #sync(caps: readonly Cap[]): Promise<void> {
     const { calls, names, host: { clock } } = this.#parts;
     const ids = caps.map(({ id }) => id);
+    const askedAtMs = this.#nowMs;
     const records = await calls.call(
       "read shared caps",
       (store, signal) => store.find(ids, signal),
     );
     this.#recordAnswer();
     const nowMs = this.#nowMs;
+    this.#read.record(nowMs - askedAtMs);
     const context = {
       worker: this.#worker,
       nowMs,

@@ -8,10 +8,12 @@
 
 import assert from "node:assert/strict";
 import type { RunOptions } from "@bq/core";
+import { withOverrides } from "../../../features/testing/suite/checked_transport.ts";
 import {
   type Fleet,
   key,
   keyPeakOf,
+  meanOf,
   type Member,
   URN,
   withFleet,
@@ -186,4 +188,54 @@ test("a queue does not report idle handlers while another queue uses the slots",
     await fleet.clock.advance(15_000);
     assert.equal(fleet.runs.length, 4);
     assert.deepEqual(seen.of("warning"), []);
+  }));
+
+/** Publishes one paid message after each `intervalMs`, for `forMs`. */
+async function trickle(fleet: Fleet, intervalMs: number, forMs: number, ms: number): Promise<void> {
+  for (let atMs = 0; atMs < forMs; atMs += intervalMs) {
+    await fleet.publish(1, () => ({ ms }), "paid");
+    await fleet.clock.advance(intervalMs);
+  }
+}
+
+test("an empty higher queue costs no quota on a broker that cannot count its messages", () =>
+  withFleet(async (fleet) => {
+    fleet.wrapTransport = (transport) =>
+      withOverrides(transport, { size: () => Promise.reject(new Error("not permitted")) });
+    await fleet.publish(300, () => ({ ms: 10 }), "free");
+    const rateLimit = { max: 10, perMs: 2_000, shared: true };
+    start(fleet, { priority: STRICT, concurrency: 10, rateLimit });
+    await fleet.clock.advance(42_000);
+
+    // In these 40 seconds the limit has 200 starts.
+    const starts = startsOf(fleet, "free", 2_000);
+    assert.ok(starts >= 190, `${starts} starts`);
+  }));
+
+test("a higher queue's backlog that only other workers can get leaves the cap to the lower one", () =>
+  withFleet(async (fleet) => {
+    // As on Kafka, where the count includes the partitions of other workers.
+    fleet.wrapTransport = (transport) =>
+      withOverrides(transport, {
+        size: async (...args) => ({ ...await transport.size!(...args), ready: 500 }),
+      });
+    await fleet.publish(400, () => ({ ms: 500 }), "free");
+    start(fleet, { priority: STRICT, concurrency: { max: 4, shared: { max: 4 } } });
+    await trickle(fleet, 1_700, 34_000, 500);
+
+    assert.equal(startsOf(fleet, "paid", 0), 20);
+    const running = meanOf(fleet.runs, 4_000, 34_000);
+    assert.ok(running >= 0.9 * 4, `${running} handlers ran on average`);
+  }));
+
+test("a higher queue's trickle does not pause the lower queues of other workers", () =>
+  withFleet(async (fleet) => {
+    await fleet.publish(400, () => ({ ms: 100 }), "free");
+    const rateLimit = { max: 10, perMs: 1_000, shared: true };
+    for (let n = 0; n < 3; n++) start(fleet, { priority: STRICT, concurrency: 1, rateLimit });
+    await trickle(fleet, 700, 21_000, 100);
+
+    // In these 20 seconds the limit has 200 starts.
+    const [paid, free] = [startsOf(fleet, "paid", 1_000), startsOf(fleet, "free", 1_000)];
+    assert.ok(paid >= 27 && paid + free >= 180, `${paid} paid and ${free} free starts`);
   }));

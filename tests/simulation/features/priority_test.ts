@@ -98,6 +98,8 @@ for (
     [5_000_412, "a fair queue's refused backlog returns at the limit's full pace"],
     [5_500_220, "no shared grant is wasted on a message that a local limit refuses"],
     [5_000_082, "a fair queue's small tenant does not return behind another's refused backlog"],
+    [5_500_942, "an empty higher queue claims no start when a used-up quota returns"],
+    [5_000_996, "a higher queue's trickle keeps no starts for a backlog"],
   ] as const
 ) {
   test(`${title}: seed ${seed}`, async () => {

@@ -366,6 +366,8 @@ export class RateLimits {
       return deliveries.filter((active) => granted.has(active) || !asked.has(active));
     }
     const refused = new Set<ActiveDelivery>();
+    // A refused delivery tries again this much earlier, because it must pass the earlier limits first.
+    let askingMs = 0;
     for (const counter of this.#sharedCounters) {
       const { limit, store } = counter;
       const asking = isYieldLimit(limit)
@@ -381,9 +383,10 @@ export class RateLimits {
         // request's timeout. The grant would then belong to an earlier period, so discard it.
         for (const active of group.slice(store.failure ? 0 : taken)) {
           refused.add(active);
-          onRefused(active, { limit, name, waitMs, unused });
+          onRefused(active, { limit, name, waitMs: Math.max(1, waitMs - askingMs), unused });
         }
       }
+      if (groups.length > 0) askingMs += Math.floor(store.roundTrip.ms);
     }
     return deliveries.filter((active) => !refused.has(active));
   }

@@ -108,6 +108,7 @@ export class LastAnswers {
 export class SharedLimit {
   /** Set while the store fails: its latest error, and the time of the first. */
   failure: { readonly error: Error; readonly sinceMs: number } | undefined;
+  readonly roundTrip: RoundTrip = new RoundTrip();
   readonly #limit: RateLimitOptions;
   readonly #store: RateLimitStore;
   readonly #env: SharedLimitEnvironment;
@@ -122,7 +123,6 @@ export class SharedLimit {
   #retryAtMs = -Infinity;
   /** Times the first call, and those that grant a start. */
   readonly #callTimes: UsualDelay = new UsualDelay();
-  readonly #roundTrip: RoundTrip = new RoundTrip();
 
   constructor(limit: RateLimitOptions, store: RateLimitStore, env: SharedLimitEnvironment) {
     this.#limit = limit;
@@ -258,7 +258,7 @@ export class SharedLimit {
   get #maxMergedCount(): number {
     const { max, perMs } = this.#limit;
     // Twice the limit's pace lets the worker catch up.
-    const neededFraction = 2 * this.#roundTrip.ms / perMs;
+    const neededFraction = 2 * this.roundTrip.ms / perMs;
     return max * Math.min(Math.max(neededFraction, MERGED_FRACTION.near), MERGED_FRACTION.distant);
   }
 
@@ -301,7 +301,7 @@ export class SharedLimit {
       this.failure = undefined;
       const nowMs = clock.elapsed();
       const durationMs = nowMs - calledAtMs;
-      this.#roundTrip.record(durationMs);
+      this.roundTrip.record(durationMs);
       if (taken > 0 || usualMs === undefined) this.#callTimes.record(calledAtMs, nowMs);
       const isVoid = taken > 0 && isLate(durationMs - (usualMs ?? durationMs), perMs);
       return isVoid ? this.#ask(name, request) : { taken, left, waitMs, unused };

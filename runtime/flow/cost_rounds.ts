@@ -6,7 +6,8 @@
  *
  * 1. Look at every counter, and at any claim or turn on it.
  * 2. Choose the deliveries that fit into all their counters, the oldest promise first.
- * 3. Take for those, from the fullest counter first, since it is the likeliest to refuse.
+ * 3. Take for those, from the shortest period first. Within one period the fullest counter goes first,
+ *    since it is the likeliest to refuse.
  * 4. Find out when the others will fit.
  *
  * A job may turn out to be cancelled. At its start it only looks, and it takes in a second round,
@@ -18,7 +19,13 @@
 import { isYieldLimit } from "../api/queue_options.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { CostTurns } from "./cost_turns.ts";
-import { type Counter, counterNameFor, type Refusal, type Refuse } from "./counters.ts";
+import {
+  cheapestToWasteFirst,
+  type Counter,
+  counterNameFor,
+  type Refusal,
+  type Refuse,
+} from "./counters.ts";
 import type { KeyClaims } from "./key_claims.ts";
 import type { Room, SharedLimit } from "./shared_limit.ts";
 
@@ -128,9 +135,11 @@ export class CostRounds {
     await Promise.all([...accounts.values()].map((account) => this.#look(account)));
     // Workers that ask together must agree on the order, or each could drain another counter, and
     // none could start. So it depends on what they all see, and not on this round's choice.
-    const byFullness = [...accounts.values()].sort((a, b) => freeShareOf(a) - freeShareOf(b));
+    const inTakingOrder = [...accounts.values()].sort((a, b) =>
+      cheapestToWasteFirst(a.counter, b.counter) || freeShareOf(a) - freeShareOf(b)
+    );
     for (const { candidates } of groups) choose(candidates);
-    for (const sameCounter of Map.groupBy(byFullness, ({ counter }) => counter).values()) {
+    for (const sameCounter of Map.groupBy(inTakingOrder, ({ counter }) => counter).values()) {
       await Promise.all(sameCounter.map(takeFrom));
     }
     await Promise.all(groups.map(({ request, candidates }) => this.#answer(request, candidates)));

@@ -16,8 +16,8 @@
  * broker, as on `memory()`, Artemis, Pulsar's shared subscriptions and the Redis `zset` layout.
  *
  * A name's `ReturnSchedule` starts over when the worker meets a cancelled job. It outlives a backlog
- * whose timers were dropped, because the worker never sees those messages again. In a fair queue,
- * a limit without a key has one schedule for each `concurrency.key`.
+ * whose timers were dropped, because the worker never sees those messages again. A limit
+ * without a key has one schedule for each `concurrency.key`.
  *
  * @module
  */
@@ -44,8 +44,6 @@ interface WaitGroup {
   readonly name: string;
   readonly deliveries: Set<ActiveDelivery>;
   readonly waitMs: number;
-  /** True if a limit without a key has refused them, and not for their cost. */
-  readonly isWithoutKey: boolean;
   readonly deadline: Deadline | undefined;
 }
 
@@ -82,12 +80,6 @@ export class LimitWaits {
 
   get size(): number {
     return this.#groupByDelivery.size;
-  }
-
-  /** The number of deliveries that wait for a limit of the whole queue. `costs` counts its own. */
-  get countWithoutKey(): number {
-    return this.#groups.values().filter(({ isWithoutKey }) => isWithoutKey)
-      .reduce((sum, { deliveries }) => sum + deliveries.size, 0);
   }
 
   /** Returns the deliveries whose next try is due by `untilMs`, and the time of the next other try. */
@@ -198,12 +190,12 @@ export class LimitWaits {
   }
 
   /**
-   * In a fair queue, each tenant has its own schedule under a limit without a key, so that none
-   * returns behind another's backlog. Such a limit stops the worker's receiving, which bounds the
-   * extra trips. A limit with a key does not.
+   * If a queue is fair or caps its keys, each tenant has its own schedule under a limit without a
+   * key, so that none returns behind another's backlog. Such a limit stops the worker's receiving,
+   * which bounds the extra trips. A limit with a key does not.
    */
   #tenantScheduleOf({ placement: { key = "" } }: ActiveDelivery, counterName: string): string {
-    return this.#env.flow.byKey?.fair ? `${counterName}\n${key}` : counterName;
+    return this.#env.flow.byKey ? `${counterName}\n${key}` : counterName;
   }
 
   /**
@@ -270,8 +262,7 @@ export class LimitWaits {
       : name;
   }
 
-  #createGroup(name: string, refusal: Refusal): WaitGroup {
-    const { limit, waitMs, isPause, undecided, shortage } = refusal;
+  #createGroup(name: string, { waitMs, isPause, undecided, shortage }: Refusal): WaitGroup {
     const { deadlines, options: { retry: { maxLocalDelayMs } } } = this.#env;
     const deliveries = new Set<ActiveDelivery>();
     const tryAgain = (): void => this.#tryAgain([...deliveries]);
@@ -280,9 +271,8 @@ export class LimitWaits {
       Math.min(shortage?.retryMs ?? waitMs, Math.max(maxLocalDelayMs, 1_000)),
       tryAgain,
     );
-    const isWithoutKey = !limit.key && !shortage;
     // A pause counts as endless, so that a shutdown does not wait for it.
-    return { name, deliveries, deadline, isWithoutKey, waitMs: isPause ? Infinity : waitMs };
+    return { name, deliveries, deadline, waitMs: isPause ? Infinity : waitMs };
   }
 
   /** Resets a delivery's waiting time, because the limit admitted it but it could not run. */

@@ -22,7 +22,6 @@
 
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
-import { isYieldLimit } from "../api/queue_options.ts";
 import { CostRounds, type SharedCounter } from "./cost_rounds.ts";
 import { CostTurns } from "./cost_turns.ts";
 import {
@@ -38,8 +37,9 @@ import type { KeyClaims } from "./key_claims.ts";
 import { type AnyCounter, KeyPauses } from "./key_pauses.ts";
 import { OpenGrants } from "./open_grants.ts";
 import { SharedLimit, type SharedLimitEnvironment } from "./shared_limit.ts";
+import { SharedStarts } from "./shared_starts.ts";
 import type { Capacity, NamedLimit, SlidingWindows } from "./sliding_window.ts";
-import type { PausedGrant, RateLimitGrant } from "../api/rate_limit_store.ts";
+import type { RateLimitGrant } from "../api/rate_limit_store.ts";
 
 /**
  * How many runs `postponeCharges` affects. Charging late is not the default, because a run that is refused
@@ -63,15 +63,13 @@ export class RateLimits {
   readonly openGrants: OpenGrants | undefined;
   readonly keyPauses: KeyPauses;
   readonly #windows: SlidingWindows;
-  /** Set for a queue in a strict `priority`. */
-  readonly #keyClaims: KeyClaims | undefined;
   readonly #env: SharedLimitEnvironment;
   readonly #localCounters: LocalCounter[] = [];
   readonly #sharedCounters: SharedCounter[] = [];
   /** The local and shared limits that have a cost. */
   readonly #costCounters: (Counter & { readonly turns: CostTurns })[] = [];
-  /** Set if a shared limit has a cost. */
-  readonly #rounds: CostRounds | undefined;
+  /** Takes starts from the shared limits. */
+  readonly #taker: CostRounds | SharedStarts;
   /** Jobs that have a local limit's turn, and whose next run only finds out about a cancel. */
   readonly #cancelChecks: WeakSet<ActiveDelivery> = new WeakSet();
   /** How many more runs `postponeCharges` affects, and whether those are only jobs or all messages. */
@@ -89,7 +87,6 @@ export class RateLimits {
   ) {
     this.options = options;
     this.#windows = windows;
-    this.#keyClaims = keyClaims;
     this.#env = env;
     options.forEach((limit, index) => {
       const counter = { limit, index, name: counterNameOf(limit, queue) };
@@ -104,14 +101,16 @@ export class RateLimits {
     for (const counters of [this.#localCounters, this.#sharedCounters]) {
       counters.sort((a, b) => Number(!a.turns) - Number(!b.turns));
     }
-    // Ask keyed limits first. They refuse more often, and a refusal wastes any earlier grant.
     this.#sharedCounters.sort(keyedFirst);
     // A message whose own key is full must not take the turn of a limit for all keys.
     if (this.#costCounters.length > 0) this.#localCounters.sort(keyedFirst);
     const hasSharedCost = this.#sharedCounters.some(({ turns }) => turns);
-    this.#rounds = hasSharedCost
-      ? new CostRounds(this.#sharedCounters, keyClaims, (active) => this.#ignoresClaims(active))
-      : undefined;
+    const Taker = hasSharedCost ? CostRounds : SharedStarts;
+    this.#taker = new Taker(
+      this.#sharedCounters,
+      keyClaims,
+      (active) => this.#ignoresClaims(active),
+    );
     if (this.asksStore) {
       const shortestPeriodMs = Math.min(...this.#sharedCounters.map(({ limit }) => limit.perMs));
       this.openGrants = new OpenGrants(env.clock, shortestPeriodMs);
@@ -360,47 +359,10 @@ export class RateLimits {
     const deliveriesToCharge = deliveries.filter((active) =>
       active.chargePoint === "atStart" && !this.#cancelChecks.has(active)
     );
-    if (this.#rounds) {
-      const granted = new Set(await this.#rounds.take(deliveriesToCharge, onRefused));
-      const asked = new Set(deliveriesToCharge);
-      return deliveries.filter((active) => granted.has(active) || !asked.has(active));
-    }
-    const refused = new Set<ActiveDelivery>();
-    // A refused delivery tries again this much earlier, because it must pass the earlier limits first.
-    let askingMs = 0;
-    for (const counter of this.#sharedCounters) {
-      const { limit, store } = counter;
-      const asking = isYieldLimit(limit)
-        ? deliveriesToCharge.filter((active) => !this.#ignoresClaims(active))
-        : deliveriesToCharge;
-      const groups = [...groupByCounterName(counter, asking, refused)];
-      const grants = await Promise.all(
-        groups.map(([name, { length }]) => this.#takeUnlessClaimed(counter, name, length)),
-      );
-      for (const [groupIndex, [name, group]] of groups.entries()) {
-        const { taken, waitMs, unused } = grants[groupIndex]!;
-        // If the request for another key has failed, this grant may have waited here for that
-        // request's timeout. The grant would then belong to an earlier period, so discard it.
-        for (const active of group.slice(store.failure ? 0 : taken)) {
-          refused.add(active);
-          onRefused(active, { limit, name, waitMs: Math.max(1, waitMs - askingMs), unused });
-        }
-      }
-      if (groups.length > 0) askingMs += Math.floor(store.roundTrip.ms);
-    }
+    const granted = await this.#taker.take(deliveriesToCharge, onRefused);
+    if (granted.length === deliveriesToCharge.length) return deliveries;
+    const refused = new Set(deliveriesToCharge).difference(new Set(granted));
     return deliveries.filter((active) => !refused.has(active));
-  }
-
-  #takeUnlessClaimed(
-    { limit, store }: SharedCounter,
-    name: string,
-    count: number,
-  ): Promise<PausedGrant> {
-    const claimedMs = limit.key && this.#keyClaims?.claimedInStoreMs(name, store);
-    if (claimedMs === undefined) return store.take(name, count);
-    return claimedMs.then((waitMs) =>
-      waitMs > 0 ? { taken: 0, left: 0, waitMs } : store.take(name, count)
-    );
   }
 
   /**

@@ -222,8 +222,8 @@ export interface PermitHolder {
   readonly failure: Error | undefined;
   /** True if a message, here or in another worker, waits for a permit that is in use here. */
   readonly holdsUpOthers: boolean;
-  /** How long it takes to get a permit that no other worker holds. */
-  readonly gainMs: number;
+  /** How long it takes to get a free permit. Undefined while other workers lack total permits. */
+  readonly gainMs: number | undefined;
   /** Returns how many permits can be taken. It is negative while some are due to other workers. */
   idle(key: CapKey): number;
   /** Returns false if other workers may soon take this worker's permits for those of a dead one. */

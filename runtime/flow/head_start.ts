@@ -6,7 +6,7 @@
  *
  * - The round trips to a distant broker or companion. The worker then keeps as many refused messages
  *   as the limit admits in that time, and `PermitWaits` gets their permits in advance.
- * - Finding out again that a higher queue of `priority` is empty. That queue keeps one receive open.
+ * - Finding out again that a higher queue of `priority` is empty. That queue then receives early.
  *
  * @module
  */
@@ -18,25 +18,31 @@ import type { Backlog } from "./backlog.ts";
 import type { Gate } from "./gate.ts";
 import type { RateLimits } from "./rate_limits.ts";
 
-/** Round trips that take less than this part of a limit's period need no head start. */
+/** What takes less than this part of a limit's period needs no head start. */
 const TOLERATED_FRACTION = 0.04;
 
 /** A receive that takes longer has waited for a message. */
 const MAX_RECEIVE_MS = 250;
 
+/**
+ * A worker receives at most this long before a limit's wait is over. Another worker might start the
+ * message sooner, and on SQS a shutdown would cost it a delivery.
+ */
+const MAX_EARLY_MS = 1_500;
+
 /** The queue's place in `priority`, as its head start sees it. */
-interface WatchingSeat {
-  readonly isDrained: boolean;
+interface GuessingSeat {
+  readonly guessMs: number;
 }
 
 export class HeadStart {
   readonly #env: DeliveryEnvironment;
   readonly #gate: Gate;
   readonly #backlog: Backlog;
-  readonly #seat: WatchingSeat | undefined;
+  readonly #seat: GuessingSeat | undefined;
   readonly #receive: RoundTrip = new RoundTrip();
 
-  constructor(env: DeliveryEnvironment, gate: Gate, backlog: Backlog, seat?: WatchingSeat) {
+  constructor(env: DeliveryEnvironment, gate: Gate, backlog: Backlog, seat?: GuessingSeat) {
     this.#env = env;
     this.#gate = gate;
     this.#backlog = backlog;
@@ -54,25 +60,31 @@ export class HeadStart {
     const { mode, options: { retry: { maxLocalDelayMs } } } = this.#env;
     // A worker that stops at an empty queue should not hold messages that it may have to return.
     if (limits === undefined || paused !== undefined || mode.endsWithQueue) return 0;
-    const isWatching = this.#seat?.isDrained === true && this.#backlog.size === 0;
-    const count = this.#startsWhileGettingReady(limits);
-    if (count === 0 && !isWatching) return 0;
+    const count = this.#countFor(this.#roundTripsMs, limits);
+    const mustWatch = this.#backlog.size === 0 && this.#countFor(this.#seat?.guessMs, limits) > 0;
+    if (count === 0 && !mustWatch) return 0;
     const { left, waitMs } = limits.allowance();
     // A message that cannot wait in the worker would go back to the broker, and the next one too.
-    if (limits.failure || (waitMs > maxLocalDelayMs && waitMs < Infinity)) return 0;
-    const room = count && count - this.#backlog.limitWaits.countWithoutKey;
-    return Math.max(room, Number(isWatching && left === 0));
+    const isTooEarly = waitMs > Math.min(MAX_EARLY_MS, maxLocalDelayMs) && waitMs < Infinity;
+    if (limits.failure || isTooEarly) return 0;
+    return Math.max(count - this.#backlog.heldUp, Number(mustWatch && left === 0));
   }
 
-  /** Returns how many messages the limits admit in the time that it takes to get one ready. */
-  #startsWhileGettingReady(limits: RateLimits): number {
-    // A message may need one permit after the other.
-    const readyMs = this.#receive.ms + 2 * (this.#backlog.permits?.holder?.gainMs ?? 0);
+  /** The time from asking for a message until it has its permits. */
+  get #roundTripsMs(): number {
+    const { leadMs } = this.#backlog.permits ?? { leadMs: 0 };
+    // Further messages would only take permits from other workers.
+    return leadMs === undefined ? 0 : this.#receive.ms + leadMs;
+  }
+
+  /** Returns how many messages the limits admit in `durationMs`, or 0 if that is too short to matter. */
+  #countFor(durationMs: number | undefined, limits: RateLimits): number {
+    if (!durationMs) return 0;
     let count = Infinity;
     for (const limit of limits.options) {
       const { key, max, perMs } = limit;
-      if (key || isYieldLimit(limit) || readyMs < TOLERATED_FRACTION * perMs) continue;
-      count = Math.min(count, readyMs / perMs * max / limits.meanCostOf(limit));
+      if (key || isYieldLimit(limit) || durationMs < TOLERATED_FRACTION * perMs) continue;
+      count = Math.min(count, durationMs / perMs * max / limits.meanCostOf(limit));
     }
     return count === Infinity ? 0 : Math.ceil(count);
   }

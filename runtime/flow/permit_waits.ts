@@ -136,10 +136,16 @@ export class PermitWaits {
     return this.#caps.max !== undefined && (this.holder?.idle(null) ?? 0) <= 0;
   }
 
-  /** How long before the end of a rate limit's wait the worker asks for permits. */
-  get #leadMs(): number {
-    const { gainMs } = this.holder!;
-    return gainMs < MIN_LEAD_MS ? 0 : LEAD_FACTOR * gainMs;
+  /**
+   * How long before the end of a rate limit's wait the worker asks for permits. Undefined if that
+   * would keep permits from other workers: they lack some, or the waits are hardly longer than this.
+   */
+  get leadMs(): number | undefined {
+    const gainMs = this.holder ? this.holder.gainMs : 0;
+    if (gainMs === undefined) return undefined;
+    if (gainMs < MIN_LEAD_MS) return 0;
+    const leadMs = LEAD_FACTOR * gainMs;
+    return this.#env.flow.rateLimits.some(({ perMs }) => leadMs > perMs / 2) ? undefined : leadMs;
   }
 
   /** True if no handler runs, and the store has refused a permit or is failing. */
@@ -219,7 +225,8 @@ export class PermitWaits {
     const { holder } = this;
     if (holder === undefined) return;
     const mayStart = this.#owner.mayStart();
-    const isSpent = this.#owner.spentMs() > this.#leadMs;
+    const { leadMs = 0 } = this;
+    const isSpent = this.#owner.spentMs() > leadMs;
     // A spent worker asks for no total permit, so a key's permit would be of no use to a delivery.
     const mayAdmit = mayStart && !(isSpent && this.#caps.max !== undefined);
     for (const active of this.#admitted) {
@@ -240,15 +247,14 @@ export class PermitWaits {
     for (const key of mayStart && this.#hasGroupKeyCap ? this.#backlog.keysAboutToAdvance() : []) {
       addTo(demand, key, 1);
     }
-    if (mayStart && this.#leadMs > 0) this.#askInAdvance(demand);
+    if (mayStart && leadMs > 0) this.#askInAdvance(demand, leadMs);
     holder.want(isSpent ? new Map() : demand, this.#leaseMs);
     this.#watchStarvation();
   }
 
   /** Adds to `demand` what deliveries will need by the time that a distant store has granted it. */
-  #askInAdvance(demand: Map<CapKey, number>): void {
+  #askInAdvance(demand: Map<CapKey, number>, leadMs: number): void {
     const { clock, deadlines, wake } = this.#env;
-    const leadMs = this.#leadMs;
     const nowMs = clock.elapsed();
     const { due, nextAtMs } = this.#backlog.limitWaits.dueBy(nowMs + leadMs);
     const room = Math.max(0, this.#owner.unclaimedSlots() - this.#backlog.readyCount());
@@ -356,7 +362,8 @@ export class PermitWaits {
     return giveBack && new Permit(() => {
       // The total permit can serve another key, so the limits with a key do not keep it idle.
       const countsKeys = key !== null;
-      giveBack(() => this.#owner.limitWaitMs(active, countsKeys) > HANDOVER_MS + this.#leadMs);
+      const maxIdleMs = HANDOVER_MS + (this.leadMs ?? 0);
+      giveBack(() => this.#owner.limitWaitMs(active, countsKeys) > maxIdleMs);
       this.#env.wake();
     });
   }

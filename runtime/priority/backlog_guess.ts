@@ -12,7 +12,7 @@
  * confirms it, and no slot waits for that count.
  *
  * The broker may count messages that only other workers can get, as in their partitions. Once counted
- * messages have failed to come, the queue no longer waits for any, until a request is filled in time.
+ * messages have failed to come, the queue no longer waits for any, until some come in time.
  *
  * @module
  */
@@ -56,6 +56,8 @@ export class BacklogGuess {
   isDrained = false;
   /** True if more than a single message has shown the backlog since the queue was last drained. */
   isConfirmed = false;
+  /** How long it last took to find out that the queue is drained. */
+  wastedMs = 0;
   readonly #env: DeliveryEnvironment;
   /** Returns the number of waiting messages, or 0 if that would say nothing. */
   readonly #count: () => Promise<number>;
@@ -64,6 +66,8 @@ export class BacklogGuess {
   #isStarting = true;
   /** False while the broker seems to count messages that this worker cannot get. */
   #trustsCount = true;
+  /** When the last request began that was given up for that reason. */
+  #cutShortAtMs = -Infinity;
   #roundTripMs = 2;
   #nextCountAtMs = -Infinity;
   /** When an arrival last ended the drained state. */
@@ -97,6 +101,8 @@ export class BacklogGuess {
     this.#isStarting = false;
     const nowMs = this.#env.clock.elapsed();
     const usableCount = messageCount - heldUpCount;
+    // Those messages were merely slower than the count.
+    if (usableCount > 0 && nowMs - this.#cutShortAtMs < MAX_WAIT_MS / 2) this.#trustsCount = true;
     const mayEndDrain = this.isDrained && usableCount > 0;
     if (mayEndDrain && nowMs >= this.#doubtsUntilMs) {
       this.isDrained = false;
@@ -137,6 +143,7 @@ export class BacklogGuess {
     if (count === 0) this.#trustsCount = true;
     else this.#nextCountAtMs = clock.elapsed() + RECOUNT_MS;
     if (request === undefined || request !== this.#request) return;
+    if (!this.#trustsCount) this.#cutShortAtMs = request.sinceMs;
     if (count === 0 || !this.#trustsCount) return this.#markDrained();
     // If the broker cannot count, only `MAX_WAIT_MS` ends the wait.
     if (count === undefined) return;
@@ -155,8 +162,9 @@ export class BacklogGuess {
 
   #markDrained(): void {
     this.#isStarting = false;
-    const wastedMs = this.#env.clock.elapsed() - this.#request!.sinceMs;
-    this.#doubtsUntilMs = this.#guessedAtMs + Math.min(MAX_DOUBT_MS, wastedMs / MAX_WASTED_SHARE);
+    this.wastedMs = this.#env.clock.elapsed() - this.#request!.sinceMs;
+    const doubtMs = Math.min(MAX_DOUBT_MS, this.wastedMs / MAX_WASTED_SHARE);
+    this.#doubtsUntilMs = this.#guessedAtMs + doubtMs;
     this.isDrained = true;
     this.isConfirmed = false;
     this.#stopTiming();

@@ -30,7 +30,7 @@ export class GroupPermits<User extends PermitUser> {
       get holdsUpOthers(): boolean {
         return holder.holdsUpOthers;
       },
-      get gainMs(): number {
+      get gainMs(): number | undefined {
         return holder.gainMs;
       },
       idle: (key) => holder.idle(key),

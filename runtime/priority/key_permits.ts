@@ -31,8 +31,8 @@ export class KeyPermits implements PermitHolder {
     return this.#shared?.holdsUpOthers === true;
   }
 
-  get gainMs(): number {
-    return this.#shared?.gainMs ?? 0;
+  get gainMs(): number | undefined {
+    return this.#shared ? this.#shared.gainMs : 0;
   }
 
   idle(key: CapKey): number {

@@ -115,8 +115,13 @@ export class Seat {
     this.#env.wake();
   }
 
+  /** How long it takes to find out that the queue is empty. 0 if it has a backlog, or is the last. */
+  get guessMs(): number {
+    return this.#guess?.isConfirmed === false ? this.#guess.wastedMs : 0;
+  }
+
   /** True if the queue is known to be empty. The last queue of a strict order never is. */
-  get isDrained(): boolean {
+  get #isDrained(): boolean {
     return this.#guess?.isDrained === true;
   }
 
@@ -152,7 +157,7 @@ export class Seat {
   }
 
   get #mayHaveBacklog(): boolean {
-    return !this.isDrained && this.#owner.mayReceive();
+    return !this.#isDrained && this.#owner.mayReceive();
   }
 
   /** The starts of the group's rate limit that the queue keeps for messages that wait for a key. */
@@ -283,7 +288,7 @@ export class Seat {
     const prefetchCount = this.#isOutranked ? 0 : owner.prefetch().count;
     const wanted = Math.ceil(this.#share * (Math.max(0, available) + prefetchCount));
     const isFailing = owner.gate.probing || owner.isBackingOff();
-    const watches = this.isDrained && !this.#isGroupStuck && !this.#isOutranked;
+    const watches = this.#isDrained && !this.#isGroupStuck && !this.#isOutranked;
     return Math.max(wanted, Number(isFailing || watches)) - owner.backlog().readyRuns;
   }
 
@@ -291,7 +296,7 @@ export class Seat {
   get #isOutranked(): boolean {
     if (this.#weight !== undefined) return false;
     return this.#available <= 0 && this.#group.seats.some((seat) => {
-      if (seat.#rank >= this.#rank || seat.isDrained) return false;
+      if (seat.#rank >= this.#rank || seat.#isDrained) return false;
       return seat.#claim > 0 || seat.#owner.busySlots() >= this.#group.order.flow.concurrency;
     });
   }
@@ -361,7 +366,7 @@ export class Seat {
   /** False for a drained queue that only watches, whose passes would have nothing to do. */
   get #wantsRoom(): boolean {
     const owner = this.#owner;
-    return !this.isDrained || owner.backlog().size > 0 || owner.requestedCount() === 0;
+    return !this.#isDrained || owner.backlog().size > 0 || owner.requestedCount() === 0;
   }
 
   #updateRateClaim(): void {
@@ -431,7 +436,7 @@ export class Seat {
     const group = this.#group;
     group.progressAtMs = Math.max(group.progressAtMs, ownProgressAtMs);
     const activeAtMs = Math.max(group.startedAtMs, group.progressAtMs);
-    const isEmpty = this.isDrained && this.#owner.backlog().size === 0;
+    const isEmpty = this.#isDrained && this.#owner.backlog().size === 0;
     if (isEmpty || !this.isHeldBack) return { reason: undefined, activeAtMs };
     const isStuck = this.freeSlots <= 0 &&
       this.#env.clock.elapsed() - activeAtMs >= this.#env.options.stallAfterMs;

@@ -102,7 +102,8 @@ export class StoredPermits implements PermitHolder {
     return this.#someCap((cap) => cap.inUse > 0 && (cap.isFull || cap.isWantedByOthers));
   }
 
-  get gainMs(): number {
+  get gainMs(): number | undefined {
+    if (this.#capsByKey.get(null)?.isWantedByOthers) return undefined;
     // A sync reads, and then writes.
     return 2 * this.#read.ms;
   }

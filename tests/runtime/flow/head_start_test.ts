@@ -13,6 +13,7 @@ import {
   type Fleet,
   key,
   keyPeakOf,
+  meanOf,
   type Member,
   peakOf,
   URN,
@@ -134,4 +135,35 @@ test("a distant worker receives nothing ahead during the pause after an HTTP 429
     const before = [received.count, fleet.runs.length];
     await fleet.clock.advance(15_000);
     assert.deepEqual([received.count, fleet.runs.length], before);
+  }));
+
+test("an empty higher queue takes no message long before its worker's own limit admits it", () =>
+  withFleet(async (fleet) => {
+    const received = moveAway(fleet, 100);
+    await fleet.publish(20, () => ({ ms: 10 }), "free");
+    const rateLimit = { max: 1, perMs: 5_000 };
+    start(fleet, { priority: ["paid", "free"], rateLimit }, { pollTimeoutMs: 200 });
+    await fleet.clock.advance(2_000);
+    await fleet.publish(1, () => ({ ms: 10 }), "paid");
+    await fleet.clock.advance(1_500);
+    assert.equal(received.count, 1);
+
+    await fleet.clock.advance(3_000);
+    assert.deepEqual(fleet.runs.map(({ queue }) => queue), ["free", "paid"]);
+  }));
+
+test("a queue with a short period leaves a cap's idle permits to another queue", () =>
+  withFleet(async (fleet) => {
+    moveAway(fleet, 50);
+    await fleet.publish(300, () => ({ ms: 10 }), "free");
+    await fleet.publish(700, () => ({ ms: 200 }), "other");
+    const concurrency = { max: 6, shared: { max: 6, name: "database" } };
+    const rateLimit = { max: 1, perMs: 100, store: fleet.rateLimitStore(50) };
+    for (let n = 0; n < 2; n++) start(fleet, { concurrency, rateLimit });
+    start(fleet, { queues: ["other"], concurrency });
+    await fleet.clock.advance(20_000);
+
+    // Even shares would give the third worker two permits.
+    const running = meanOf(fleet.runs.filter(({ queue }) => queue === "other"), 2_000, 20_000);
+    assert.ok(running >= 3, `${running} handlers ran on average`);
   }));

@@ -239,3 +239,27 @@ test("a higher queue's trickle does not pause the lower queues of other workers"
     const [paid, free] = [startsOf(fleet, "paid", 1_000), startsOf(fleet, "free", 1_000)];
     assert.ok(paid >= 27 && paid + free >= 180, `${paid} paid and ${free} free starts`);
   }));
+
+test("a strict order holds again after a slow broker has once delivered nothing for a while", () =>
+  withFleet(async (fleet) => {
+    const { clock } = fleet;
+    fleet.wrapTransport = (transport) =>
+      withOverrides(transport, {
+        async subscribe(queue, options) {
+          const subscription = await transport.subscribe(queue, options);
+          return withOverrides(subscription, {
+            async receive(max, waitMs) {
+              const isStuck = queue === "paid" && clock.elapsed() > 2_000;
+              await clock.sleep(Math.max(150, isStuck ? 4_500 - clock.elapsed() : 0));
+              return await subscription.receive(max, waitMs);
+            },
+          });
+        },
+      });
+    for (const queue of STRICT) await fleet.publish(400, () => ({ ms: 200 }), queue);
+    start(fleet, { priority: STRICT, concurrency: 4 });
+    await clock.advance(20_000);
+
+    assert.ok(startsOf(fleet, "paid", 8_000) > 0);
+    assert.equal(startsOf(fleet, "free", 8_000), 0);
+  }));

@@ -28,9 +28,10 @@ import {
 } from "./counters.ts";
 import type { KeyClaims } from "./key_claims.ts";
 import type { Room, SharedLimit } from "./shared_limit.ts";
+import type { Granted, SpareStarts } from "./spare_starts.ts";
 
 /** The wait of a delivery whose room was taken by another in the same moment. */
-const RACE_WAIT_MS = 20;
+export const RACE_WAIT_MS = 20;
 
 /** After this many looks whose room was gone at the user's code, a job takes its cost at its start. */
 const MAX_LOOKS = 2;
@@ -39,6 +40,8 @@ export interface SharedCounter extends Counter {
   readonly store: SharedLimit;
   /** Set if the limit has a cost. */
   readonly turns?: CostTurns | undefined;
+  /** Set for a limit without a key, if the queue has a shared limit with one and a longer period. */
+  readonly spares?: SpareStarts | undefined;
 }
 
 /** One name of a counter, during one round. */
@@ -49,6 +52,8 @@ interface Account {
   /** What the chosen deliveries leave. */
   room: number;
   claimedMs: number;
+  /** What the round has taken, if the counter has `spares`. */
+  granted?: Granted | undefined;
   /** The store's answers since the last take, by the size class of the cost that was asked for. */
   readonly looks: Map<number, Promise<Room>>;
 }
@@ -142,6 +147,7 @@ export class CostRounds {
     for (const sameCounter of Map.groupBy(inTakingOrder, ({ counter }) => counter).values()) {
       await Promise.all(sameCounter.map(takeFrom));
     }
+    for (const account of inTakingOrder) keepUnused(account);
     await Promise.all(groups.map(({ request, candidates }) => this.#answer(request, candidates)));
   }
 
@@ -184,7 +190,7 @@ export class CostRounds {
       lookFor(asking.reduce((a, b) => b.cost < a.cost ? b : a)),
       turns?.readTurns(asking.map(({ candidate }) => candidate.active), name),
     ]);
-    account.room = room;
+    account.room = room + (account.counter.spares?.count ?? 0);
   }
 
   async #answer({ onRefused, resolve }: Request, candidates: readonly Candidate[]): Promise<void> {
@@ -238,12 +244,15 @@ function findObstacle({ active, charges, ignoresClaims }: Candidate): Obstacle |
 }
 
 async function takeFrom(account: Account): Promise<void> {
-  const { counter: { store, turns }, name, charges, looks } = account;
-  const due = charges.filter(({ candidate }) => !candidate.obstacle && !candidate.takesLater);
+  const { counter: { store, turns, spares }, name, looks } = account;
+  const due = dueChargesOf(account);
   if (due.length === 0) return;
-  const total = due.reduce((sum, { cost }) => sum + cost, 0);
+  const total = totalOf(due);
   // A limit without a cost, and a custom store that ignores `whole`, may grant only a part.
-  const taken = await store.takeNow(name, total, turns !== undefined);
+  const fromStore = (count: number): Promise<number> =>
+    store.takeNow(name, count, turns !== undefined);
+  account.granted = spares && await spares.take(total, fromStore);
+  const taken = account.granted?.count ?? await fromStore(total);
   looks.clear();
   // If another worker has taken some of the room, the rest may still suffice for some deliveries,
   // whose grants from other counters would otherwise be wasted.
@@ -255,6 +264,19 @@ async function takeFrom(account: Account): Promise<void> {
     else charge.candidate.obstacle = { lacking: charge };
   }
   if (triesAgain) await takeFrom(account);
+}
+
+function keepUnused(account: Account): void {
+  const { counter: { spares }, granted } = account;
+  if (granted) spares!.keep(granted, totalOf(dueChargesOf(account)));
+}
+
+function dueChargesOf({ charges }: Account): Charge[] {
+  return charges.filter(({ candidate }) => !candidate.obstacle && !candidate.takesLater);
+}
+
+function totalOf(charges: readonly Charge[]): number {
+  return charges.reduce((sum, { cost }) => sum + cost, 0);
 }
 
 /**

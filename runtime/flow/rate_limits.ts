@@ -22,6 +22,7 @@
 
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
+import { isYieldLimit } from "../api/queue_options.ts";
 import { CostRounds, type SharedCounter } from "./cost_rounds.ts";
 import { CostTurns } from "./cost_turns.ts";
 import {
@@ -38,6 +39,7 @@ import { type AnyCounter, KeyPauses } from "./key_pauses.ts";
 import { OpenGrants } from "./open_grants.ts";
 import { SharedLimit, type SharedLimitEnvironment } from "./shared_limit.ts";
 import { SharedStarts } from "./shared_starts.ts";
+import { SpareStarts } from "./spare_starts.ts";
 import type { Capacity, NamedLimit, SlidingWindows } from "./sliding_window.ts";
 import type { RateLimitGrant } from "../api/rate_limit_store.ts";
 
@@ -93,7 +95,10 @@ export class RateLimits {
       const store = limit.shared ? env.companionStore : limit.store;
       const shared = store && new SharedLimit(limit, store, env);
       const turns = limit.cost && new CostTurns(counter, windows, env.clock, shared);
-      if (shared) this.#sharedCounters.push({ ...counter, store: shared, turns });
+      const spares = shared && precedesSharedKeyLimit(limit, options)
+        ? new SpareStarts(env.clock, limit.perMs)
+        : undefined;
+      if (shared) this.#sharedCounters.push({ ...counter, store: shared, turns, spares });
       else this.#localCounters.push({ ...counter, turns });
       if (turns) this.#costCounters.push({ ...counter, turns });
     });
@@ -162,12 +167,15 @@ export class RateLimits {
       }
       restrictTo(turns?.allowance(left) ?? { left, waitMs: undecided ? Infinity : waitMs });
     }
-    for (const { limit, name, store, turns } of this.#sharedCounters) {
+    for (const { limit, name, store, turns, spares } of this.#sharedCounters) {
       // The next message's key is unknown, so a keyed limit only matters if its store is failing or
       // has yet to answer. The empty key serves to check that.
       const grant = store.peek(limit.key ? `${name}/` : name);
       if (store.failure || grant.waitMs === Infinity) restrictTo(grant);
-      else if (!limit.key) restrictTo(turns?.allowance(grant.left) ?? grant);
+      else if (!limit.key) {
+        const left = grant.left + (spares?.count ?? 0);
+        restrictTo(turns?.allowance(left) ?? { left, waitMs: left > 0 ? 0 : grant.waitMs });
+      }
     }
     return { left, waitMs };
   }
@@ -359,10 +367,9 @@ export class RateLimits {
     const deliveriesToCharge = deliveries.filter((active) =>
       active.chargePoint === "atStart" && !this.#cancelChecks.has(active)
     );
-    const granted = await this.#taker.take(deliveriesToCharge, onRefused);
-    if (granted.length === deliveriesToCharge.length) return deliveries;
-    const refused = new Set(deliveriesToCharge).difference(new Set(granted));
-    return deliveries.filter((active) => !refused.has(active));
+    const granted = new Set(await this.#taker.take(deliveriesToCharge, onRefused));
+    const asked = new Set(deliveriesToCharge);
+    return deliveries.filter((active) => granted.has(active) || !asked.has(active));
   }
 
   /**
@@ -429,4 +436,15 @@ export class RateLimits {
 
 function keyedFirst(a: Counter, b: Counter): number {
   return Number(!a.limit.key) - Number(!b.limit.key);
+}
+
+/** Returns true for a limit of all keys that is asked before a shared limit with a key. */
+function precedesSharedKeyLimit(
+  limit: RateLimitOptions,
+  options: readonly RateLimitOptions[],
+): boolean {
+  if (limit.key || isYieldLimit(limit)) return false;
+  return options.some(({ key, shared, store, perMs }) =>
+    key && (shared || store) && perMs > limit.perMs
+  );
 }

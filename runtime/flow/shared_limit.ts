@@ -7,7 +7,7 @@
  *
  * A handler starts shortly after its grant, so a few extra starts can fall into one period. The
  * excess grows with the jitter of the store and the plugins, because only an unusual delay voids a
- * grant (`lateness.ts`).
+ * grant (`lateness.ts`), and with the time until a spare start is used (`spare_starts.ts`).
  * The limit can also be exceeded once if Redis loses its key. A grant is never refunded, so
  * duplicates count against the limit, as do the first messages that turn out to be cancelled.
  *

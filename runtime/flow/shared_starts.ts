@@ -6,30 +6,52 @@
  *
  * - Nothing is taken for a delivery that any limit is known to refuse, or whose key is claimed.
  * - The limit with the shortest period is asked first, because it regains a wasted start soonest.
- * - A refusal of one key does not stop the queue, so it could waste any number of grants. Unless a
- *   limit with a key is asked first, the worker looks at it beforehand.
+ * - A refusal of one key does not stop the queue, so it could waste any number of grants. They go to
+ *   the next messages (`spare_starts.ts`). While a limit with a key refuses, and is not asked first,
+ *   the worker also looks at it beforehand.
  *
  * @module
  */
 
 import { isYieldLimit } from "../api/queue_options.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
-import type { SharedCounter } from "./cost_rounds.ts";
+import { RACE_WAIT_MS, type SharedCounter } from "./cost_rounds.ts";
 import { cheapestToWasteFirst, groupByCounterName, type Refuse } from "./counters.ts";
 import type { KeyClaims } from "./key_claims.ts";
 import type { Room } from "./shared_limit.ts";
+import type { Granted } from "./spare_starts.ts";
 
 /** A key that had this many starts left at its last answer needs no look. */
 const AMPLE_STARTS = 20;
 
+/** The worker stops looking at a limit once this many keys in a row have had room. */
+const LOOKS_AFTER_REFUSAL = 100;
+
+/** If the first limit has a longer period, even one wasted start is worth a look at each key. */
+const MAX_RISKED_PERIOD_MS = 5_000;
+
 /** Returns the answer for one name, or undefined if all its deliveries may go on. */
 type Ask = (name: string, count: number) => Promise<Room | undefined>;
+
+/** One call of `take` that is in progress. */
+interface Attempt {
+  /** By name, the starts of keys that it is going to take. */
+  readonly expected: Map<string, number>;
+  /** Its grants from the counters that have `spares`. */
+  readonly grants: Map<SharedCounter, Granted>;
+}
 
 /** The shared limits of one queue. */
 export class SharedStarts {
   readonly #counters: readonly SharedCounter[];
   /** The same counters, in the order in which their starts are taken. */
   readonly #inTakingOrder: readonly SharedCounter[];
+  /** The first of those whose grants can be wasted. */
+  readonly #first: SharedCounter | undefined;
+  /** How many more looks each limit with a key gets. See `LOOKS_AFTER_REFUSAL`. */
+  readonly #looksLeft: Map<SharedCounter, number> = new Map();
+  /** The sums of `expected`, for all attempts. */
+  readonly #expected: Map<string, number> = new Map();
   readonly #keyClaims: KeyClaims | undefined;
   readonly #ignoresClaims: (active: ActiveDelivery) => boolean;
 
@@ -41,6 +63,7 @@ export class SharedStarts {
   ) {
     this.#counters = counters;
     this.#inTakingOrder = counters.toSorted(cheapestToWasteFirst);
+    this.#first = this.#inTakingOrder.find(({ limit }) => !isYieldLimit(limit));
     this.#keyClaims = keyClaims;
     this.#ignoresClaims = ignoresClaims;
   }
@@ -50,34 +73,91 @@ export class SharedStarts {
     deliveries: readonly ActiveDelivery[],
     onRefused: Refuse,
   ): Promise<readonly ActiveDelivery[]> {
+    const attempt: Attempt = { expected: new Map(), grants: new Map() };
     let remaining = deliveries;
     const hasAnyToCheck = this.#counters.length > 1 || this.#keyClaims !== undefined;
     for (const counter of hasAnyToCheck ? this.#counters : []) {
-      const check: Ask = (name) => this.#check(counter, name);
+      const check: Ask = (name, count) => this.#check(counter, name, count, attempt);
       remaining = await this.#filter(counter, remaining, check, onRefused);
     }
     for (const counter of this.#inTakingOrder) {
-      const take: Ask = async (name, count) => {
-        const { taken, waitMs, unused } = await counter.store.take(name, count);
-        return { room: taken, waitMs, unused };
-      };
+      const take: Ask = (name, count) => this.#takeFrom(counter, name, count, attempt);
       remaining = await this.#filter(counter, remaining, take, onRefused);
     }
+    for (const [{ spares }, granted] of attempt.grants) spares!.keep(granted, remaining.length);
+    for (const [name, count] of attempt.expected) this.#addExpected(name, -count);
     return remaining;
   }
 
   /** Finds out, without taking anything, whether a name will refuse. */
-  async #check(counter: SharedCounter, name: string): Promise<Room | undefined> {
-    const { limit, store } = counter;
-    const knownWaitMs = store.remainingWaitMs(name);
+  async #check(
+    counter: SharedCounter,
+    name: string,
+    count: number,
+    attempt: Attempt,
+  ): Promise<Room | undefined> {
+    const { limit, store, spares } = counter;
+    if (spares?.count) return undefined;
     // A look at a name with a known wait makes no call.
-    if (knownWaitMs > this.#askingMsBefore(counter)) return await store.look(name, 1);
+    if (store.remainingWaitMs(name) > this.#askingMsBefore(counter)) {
+      return await store.look(name, 1);
+    }
     if (!limit.key) return undefined;
     const claimedMs = await this.#keyClaims?.claimedInStoreMs(name, store);
     if (claimedMs) return { room: 0, waitMs: claimedMs };
-    const isFirst = this.#inTakingOrder.find(({ limit }) => !isYieldLimit(limit)) === counter;
-    const needsLook = !isFirst && knownWaitMs <= 0 && (store.unusedOf(name) ?? 0) < AMPLE_STARTS;
-    return needsLook ? await store.look(name, 1) : undefined;
+    if (counter === this.#first || (store.unusedOf(name) ?? 0) >= AMPLE_STARTS) return undefined;
+    return await this.#lookAtKey(counter, name, count, attempt);
+  }
+
+  /** Looks at a key, unless its refusal is both unlikely and cheap. */
+  async #lookAtKey(
+    counter: SharedCounter,
+    name: string,
+    count: number,
+    attempt: Attempt,
+  ): Promise<Room | undefined> {
+    const isCheap = this.#first!.limit.perMs <= MAX_RISKED_PERIOD_MS;
+    if (isCheap && !this.#looksLeft.get(counter) && !this.#expected.has(name)) {
+      this.#expect(attempt, name, count);
+      return undefined;
+    }
+    const { room, waitMs, unused } = await counter.store.look(name, 1);
+    const looksLeft = Math.max(0, (this.#looksLeft.get(counter) ?? 0) - 1);
+    this.#looksLeft.set(counter, room > 0 ? looksLeft : LOOKS_AFTER_REFUSAL);
+    // A key's waiting deliveries all try again together, and must not count on the same starts.
+    const ownRoom = Math.max(0, room - (this.#expected.get(name) ?? 0));
+    this.#expect(attempt, name, Math.min(ownRoom, count));
+    return { room: ownRoom, waitMs: waitMs || RACE_WAIT_MS, unused };
+  }
+
+  #expect({ expected }: Attempt, name: string, count: number): void {
+    expected.set(name, count);
+    this.#addExpected(name, count);
+  }
+
+  #addExpected(name: string, change: number): void {
+    const count = (this.#expected.get(name) ?? 0) + change;
+    if (count > 0) this.#expected.set(name, count);
+    else this.#expected.delete(name);
+  }
+
+  async #takeFrom(
+    counter: SharedCounter,
+    name: string,
+    count: number,
+    { grants }: Attempt,
+  ): Promise<Room> {
+    const { limit, store, spares } = counter;
+    let answer: Omit<Room, "room"> = { waitMs: 1 };
+    const fromStore = async (missing: number): Promise<number> => {
+      const grant = await store.take(name, missing);
+      answer = grant;
+      return grant.taken;
+    };
+    if (spares) grants.set(counter, await spares.take(count, fromStore));
+    const room = grants.get(counter)?.count ?? await fromStore(count);
+    if (room < count && limit.key) this.#looksLeft.set(counter, LOOKS_AFTER_REFUSAL);
+    return { ...answer, room };
   }
 
   /** Returns the deliveries for which a counter's answers have room, and refuses the others. */
@@ -111,6 +191,8 @@ export class SharedStarts {
 
   /** Returns the least time that the limits take which every message passes before `counter`. */
   #askingMsBefore(counter: SharedCounter): number {
+    // A key's claims are not read while its wait lasts, so an early try would pass them.
+    if (counter.limit.key) return 0;
     return this.#inTakingOrder.slice(0, this.#inTakingOrder.indexOf(counter))
       .reduce((sum, { limit, store }) => sum + (limit.key ? 0 : Math.floor(store.roundTrip.ms)), 0);
   }

@@ -9,6 +9,7 @@
 import assert from "node:assert/strict";
 import type { RateLimitOptions, RateLimitStore } from "@bq/core/types";
 import { key, URN, withFleet } from "../../features/companion/fleet_fixture.ts";
+import { advanceUntilSettled } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const HOUR_MS = 3_600_000;
@@ -99,4 +100,74 @@ test("a customer's refused messages do not return behind those of a customer at 
     await fleet.clock.advance(12_000);
     // In these 12 seconds the limit has 48 starts, and the slow customer can use four.
     assert.equal(fleet.runs.filter(({ key }) => key === "quick").length, 40);
+  }));
+
+for (const workerCount of [1, 4]) {
+  for (
+    const [title, total] of [["starts", { max: 20 }], ["tokens", {
+      max: 2_000,
+      cost: () => 100,
+    }]] as const
+  ) {
+    test(`customers over their quota waste no ${title} of the total in ${workerCount} workers`, () =>
+      withFleet(async (fleet) => {
+        await fleet.publish(900, (n) => ({ key: `customer-${Math.floor(n / 20)}`, ms: 10 }));
+        const store = fleet.rateLimitStore(2);
+        const rateLimit = [
+          { name: "all", perMs: 1_000, store, ...total },
+          { name: "each", max: 5, perMs: 60_000, key, store },
+        ];
+        for (let n = 0; n < workerCount; n++) fleet.start({ concurrency: 10, rateLimit });
+        await fleet.clock.advance(10_000);
+
+        // In these ten seconds the total has room for 200 messages.
+        const { length } = fleet.runs;
+        assert.ok(length >= 180 && length <= 200, `${length} starts`);
+        const byCustomer = Map.groupBy(fleet.runs, ({ key }) => key);
+        assert.equal(Math.max(...byCustomer.values().map(({ length }) => length)), 5);
+      }));
+  }
+}
+
+test("a start that a key could not use is not kept for a message that comes much later", () =>
+  withFleet(async (fleet) => {
+    const store = fleet.rateLimitStore(2);
+    const rateLimit = [
+      { name: "all", max: 2, perMs: 10_000, store },
+      { name: "each", max: 1, perMs: HOUR_MS, key, store },
+    ];
+    // Another process has used this customer's quota, so the worker learns of it only by asking.
+    const other = fleet.start({ rateLimit });
+    await fleet.publish(1, () => ({ key: "spent", ms: 0 }));
+    await fleet.clock.advance(11_000);
+    await advanceUntilSettled(other.bq.close(), fleet.clock);
+    fleet.start({ concurrency: 4, rateLimit });
+    await fleet.publish(1, () => ({ key: "spent", ms: 0 }));
+    await fleet.clock.advance(9_000);
+    await fleet.publish(6, (n) => ({ key: `new-${n}`, ms: 0 }));
+    await fleet.clock.advance(40_000);
+
+    const startsMs = fleet.runs.map(({ fromMs }) => fromMs);
+    assert.equal(startsMs.length, 7);
+    assert.ok(startsMs.slice(2).every((atMs, n) => atMs - startsMs[n]! >= 10_000), `${startsMs}`);
+  }));
+
+test("a lower queue in another worker respects the claim on a key that is asked after the total", () =>
+  withFleet(async (fleet) => {
+    await fleet.publish(60, () => ({ key: "both", ms: 10 }), "free");
+    const store = fleet.rateLimitStore(10);
+    const rateLimit = [
+      { name: "all", max: 100, perMs: 1_000, store },
+      { name: "each", max: 2, perMs: 2_000, key, store },
+    ];
+    for (let n = 0; n < 4; n++) {
+      const { bq, work } = fleet.member({});
+      void bq.handle(URN, work).run({ priority: ["paid", "free"], concurrency: 4, rateLimit });
+    }
+    for (let n = 1; n <= 4; n++) {
+      await fleet.clock.advance(2_300);
+      await fleet.publish(1, () => ({ key: "both", ms: 10 }), "paid");
+      await fleet.clock.advance(2_200);
+      assert.equal(fleet.runs.filter(({ queue }) => queue === "paid").length, n);
+    }
   }));

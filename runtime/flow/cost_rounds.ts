@@ -31,7 +31,7 @@ import type { Room, SharedLimit } from "./shared_limit.ts";
 import type { Granted, SpareStarts } from "./spare_starts.ts";
 
 /** The wait of a delivery whose room was taken by another in the same moment. */
-export const RACE_WAIT_MS = 20;
+const RACE_WAIT_MS = 20;
 
 /** After this many looks whose room was gone at the user's code, a job takes its cost at its start. */
 const MAX_LOOKS = 2;

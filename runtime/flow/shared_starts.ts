@@ -7,15 +7,15 @@
  * - Nothing is taken for a delivery that any limit is known to refuse, or whose key is claimed.
  * - The limit with the shortest period is asked first, because it regains a wasted start soonest.
  * - A refusal of one key does not stop the queue, so it could waste any number of grants. They go to
- *   the next messages (`spare_starts.ts`). While a limit with a key refuses, and is not asked first,
- *   the worker also looks at it beforehand.
+ *   the next messages (`spare_starts.ts`). If a limit with a key is not asked first, the worker also
+ *   looks at it beforehand: while it refuses, and always if the first limit's period is long.
  *
  * @module
  */
 
 import { isYieldLimit } from "../api/queue_options.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
-import { RACE_WAIT_MS, type SharedCounter } from "./cost_rounds.ts";
+import type { SharedCounter } from "./cost_rounds.ts";
 import { cheapestToWasteFirst, groupByCounterName, type Refuse } from "./counters.ts";
 import type { KeyClaims } from "./key_claims.ts";
 import type { Room } from "./shared_limit.ts";
@@ -35,8 +35,9 @@ type Ask = (name: string, count: number) => Promise<Room | undefined>;
 
 /** One call of `take` that is in progress. */
 interface Attempt {
-  /** By name, the starts of keys that it is going to take. */
-  readonly expected: Map<string, number>;
+  /** Its keys in `#lastInLine`. */
+  readonly lines: string[];
+  readonly ended: PromiseWithResolvers<void>;
   /** Its grants from the counters that have `spares`. */
   readonly grants: Map<SharedCounter, Granted>;
 }
@@ -50,8 +51,8 @@ export class SharedStarts {
   readonly #first: SharedCounter | undefined;
   /** How many more looks each limit with a key gets. See `LOOKS_AFTER_REFUSAL`. */
   readonly #looksLeft: Map<SharedCounter, number> = new Map();
-  /** The sums of `expected`, for all attempts. */
-  readonly #expected: Map<string, number> = new Map();
+  /** For each counter and key that is being looked at, the attempt that came last. */
+  readonly #lastInLine: Map<string, Attempt> = new Map();
   readonly #keyClaims: KeyClaims | undefined;
   readonly #ignoresClaims: (active: ActiveDelivery) => boolean;
 
@@ -73,11 +74,11 @@ export class SharedStarts {
     deliveries: readonly ActiveDelivery[],
     onRefused: Refuse,
   ): Promise<readonly ActiveDelivery[]> {
-    const attempt: Attempt = { expected: new Map(), grants: new Map() };
+    const attempt: Attempt = { lines: [], ended: Promise.withResolvers(), grants: new Map() };
     let remaining = deliveries;
     const hasAnyToCheck = this.#counters.length > 1 || this.#keyClaims !== undefined;
     for (const counter of hasAnyToCheck ? this.#counters : []) {
-      const check: Ask = (name, count) => this.#check(counter, name, count, attempt);
+      const check: Ask = (name) => this.#check(counter, name, attempt);
       remaining = await this.#filter(counter, remaining, check, onRefused);
     }
     for (const counter of this.#inTakingOrder) {
@@ -85,17 +86,15 @@ export class SharedStarts {
       remaining = await this.#filter(counter, remaining, take, onRefused);
     }
     for (const [{ spares }, granted] of attempt.grants) spares!.keep(granted, remaining.length);
-    for (const [name, count] of attempt.expected) this.#addExpected(name, -count);
+    for (const line of attempt.lines) {
+      if (this.#lastInLine.get(line) === attempt) this.#lastInLine.delete(line);
+    }
+    attempt.ended.resolve();
     return remaining;
   }
 
   /** Finds out, without taking anything, whether a name will refuse. */
-  async #check(
-    counter: SharedCounter,
-    name: string,
-    count: number,
-    attempt: Attempt,
-  ): Promise<Room | undefined> {
+  async #check(counter: SharedCounter, name: string, attempt: Attempt): Promise<Room | undefined> {
     const { limit, store, spares } = counter;
     if (spares?.count) return undefined;
     // A look at a name with a known wait makes no call.
@@ -106,39 +105,29 @@ export class SharedStarts {
     const claimedMs = await this.#keyClaims?.claimedInStoreMs(name, store);
     if (claimedMs) return { room: 0, waitMs: claimedMs };
     if (counter === this.#first || (store.unusedOf(name) ?? 0) >= AMPLE_STARTS) return undefined;
-    return await this.#lookAtKey(counter, name, count, attempt);
+    return await this.#lookAtKey(counter, name, attempt);
   }
 
   /** Looks at a key, unless its refusal is both unlikely and cheap. */
   async #lookAtKey(
     counter: SharedCounter,
     name: string,
-    count: number,
     attempt: Attempt,
   ): Promise<Room | undefined> {
     const isCheap = this.#first!.limit.perMs <= MAX_RISKED_PERIOD_MS;
-    if (isCheap && !this.#looksLeft.get(counter) && !this.#expected.has(name)) {
-      this.#expect(attempt, name, count);
-      return undefined;
-    }
-    const { room, waitMs, unused } = await counter.store.look(name, 1);
+    if (isCheap && !this.#looksLeft.get(counter)) return undefined;
+    // A key's deliveries must not count on the same starts, so each waits for the one before it.
+    const line = `${counter.index} ${name}`;
+    const previous = this.#lastInLine.get(line);
+    this.#lastInLine.set(line, attempt);
+    attempt.lines.push(line);
+    await previous?.ended.promise;
+    // That one has just had an answer for the key.
+    if (previous && counter.store.remainingWaitMs(name) <= 0) return undefined;
+    const answer = await counter.store.look(name, 1);
     const looksLeft = Math.max(0, (this.#looksLeft.get(counter) ?? 0) - 1);
-    this.#looksLeft.set(counter, room > 0 ? looksLeft : LOOKS_AFTER_REFUSAL);
-    // A key's waiting deliveries all try again together, and must not count on the same starts.
-    const ownRoom = Math.max(0, room - (this.#expected.get(name) ?? 0));
-    this.#expect(attempt, name, Math.min(ownRoom, count));
-    return { room: ownRoom, waitMs: waitMs || RACE_WAIT_MS, unused };
-  }
-
-  #expect({ expected }: Attempt, name: string, count: number): void {
-    expected.set(name, count);
-    this.#addExpected(name, count);
-  }
-
-  #addExpected(name: string, change: number): void {
-    const count = (this.#expected.get(name) ?? 0) + change;
-    if (count > 0) this.#expected.set(name, count);
-    else this.#expected.delete(name);
+    this.#looksLeft.set(counter, answer.room > 0 ? looksLeft : LOOKS_AFTER_REFUSAL);
+    return answer;
   }
 
   async #takeFrom(

@@ -11,6 +11,7 @@ import type { RateLimitOptions, RateLimitStore } from "@bq/core/types";
 import { key, URN, withFleet } from "../../features/companion/fleet_fixture.ts";
 import { advanceUntilSettled } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
+import { numbersBelow } from "./latency_transport.ts";
 
 const HOUR_MS = 3_600_000;
 const PER_SECOND = { name: "second", max: 10, perMs: 1_000 };
@@ -171,3 +172,33 @@ test("a lower queue in another worker respects the claim on a key that is asked 
       assert.equal(fleet.runs.filter(({ queue }) => queue === "paid").length, n);
     }
   }));
+
+test("a customer's burst takes no more of a long total than its own quota admits", () =>
+  withFleet(async (fleet) => {
+    const store = fleet.rateLimitStore(2);
+    const rateLimit = [
+      { name: "all", max: 10, perMs: 60_000, store },
+      { name: "each", max: 2, perMs: HOUR_MS, key, store },
+    ];
+    await fleet.publish(10, () => ({ key: "busy", ms: 10 }));
+    fleet.start({ concurrency: 10, rateLimit });
+    await fleet.clock.advance(1_000);
+    await fleet.publish(8, (n) => ({ key: `small-${n}`, ms: 10 }));
+    await fleet.clock.advance(1_000);
+    assert.equal(fleet.runs.length, 10);
+  }));
+
+for (const totalPerMs of [1_000, 6_000]) {
+  test(`a key at its limit keeps its order under a total per ${totalPerMs} ms`, () =>
+    withFleet(async (fleet) => {
+      const store = fleet.rateLimitStore(2);
+      const rateLimit = [
+        { name: "all", max: 100, perMs: totalPerMs, store },
+        { name: "each", max: 5, perMs: 7_000, key, store },
+      ];
+      await fleet.publish(20, () => ({ key: "busy", ms: 10 }));
+      fleet.start({ concurrency: 10, rateLimit });
+      await fleet.clock.advance(25_000);
+      assert.deepEqual(fleet.runs.map(({ n }) => n), numbersBelow(20));
+    }));
+}

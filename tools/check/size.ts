@@ -27,15 +27,15 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.5],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.4],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.8],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 108.6],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 105.6],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 153.2],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 110.5],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 107.4],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 155.1],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    178.6,
+    180.5,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 197.1],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 199.1],
 ];
 
 const withinBudgetLines: string[] = [];

@@ -15,6 +15,8 @@ export interface Receive {
   untilMs: number;
   /** The message id of each delivery. */
   ids: string[];
+  /** The ids of those that the broker has counted as delivered before. */
+  repeatedIds: string[];
 }
 
 /** Returns a transport that adds each call of `receive` to `receives`. */
@@ -22,11 +24,18 @@ export function recordingReceives(transport: Transport, receives: Receive[]): Tr
   return withMethod(transport, "subscribe", async (queue, options) => {
     const subscription = await transport.subscribe(queue, options);
     return withMethod(subscription, "receive", async (...args) => {
-      const receive: Receive = { queue, fromMs: performance.now(), untilMs: Infinity, ids: [] };
+      const receive: Receive = {
+        queue,
+        fromMs: performance.now(),
+        untilMs: Infinity,
+        ids: [],
+        repeatedIds: [],
+      };
       receives.push(receive);
       const deliveries = await subscription.receive(...args);
       receive.untilMs = performance.now();
       receive.ids = deliveries.map(({ body }) => JSON.parse(text(body)).meta.id);
+      receive.repeatedIds = receive.ids.filter((_, index) => deliveries[index]!.counting.floor);
       return deliveries;
     });
   });

@@ -2,7 +2,7 @@
  * Tests `concurrency.shared` on a real broker. `../fixtures/shared_caps.ts` has its steps.
  *
  * SQS and Service Bus count every delivery, and dead-letter a message at a limit. There, messages
- * wait for each cap for longer than their lease, and must still be delivered only once.
+ * wait for each cap for longer than their lease, and must still use only one delivery.
  *
  * @module
  */
@@ -35,6 +35,7 @@ export async function runSharedCapsTrial(setUp: SetUpName, { url }: RunningBroke
     whileWaiting: () => systemClock.sleep(countsDeliveries ? 1.5 * SHORT_LEASE_MS : 0),
   });
   if (!countsDeliveries) return;
-  const deliveredIds = receives.flatMap((receive) => receive.ids);
-  assert.deepEqual(deliveredIds.filter((id) => ids.includes(id)).sort(), ids.toSorted());
+  // The queue is fair, so an id may come again as a copy from the companion, with a new count.
+  assert.deepEqual(new Set(receives.flatMap((receive) => receive.ids)), new Set(ids));
+  assert.deepEqual(receives.flatMap(({ repeatedIds }) => repeatedIds), []);
 }

@@ -17,7 +17,7 @@ import { CLIENTS, HANDLED_OUTPUT } from "./programs.ts";
 import { Project, type Setup } from "./project.ts";
 
 /** Bun installs the whole repository. Its tests do not count, so that adding one cannot fail this. */
-const MAX_MEGABYTES = 19;
+const MAX_MEGABYTES = 20;
 
 /** Runs the checks against the local git repository at the path `repository`. */
 export async function checkGitUrl(

@@ -248,11 +248,13 @@ export const FLOW_CHECKS: Readonly<Record<keyof FlowOptions, OptionCheck>> = {
 /**
  * Validates and normalises the flow options. Those that are not set come from `base`.
  *
+ * @param isForOneQueue True for a queue's own options in `queues`.
  * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the allowed range.
  */
 export function resolveFlow(
   { concurrency, rateLimit, circuitBreaker }: FlowOptions,
   base: Flow,
+  isForOneQueue: boolean = false,
 ): Flow {
   const parsed = concurrency === undefined ? {} : parseConcurrency(concurrency);
   // Settings for keys replace the client's object, which would lift a cap that others rely on.
@@ -264,7 +266,7 @@ export function resolveFlow(
     );
   }
   const rateLimits = rateLimit === undefined ? base.rateLimits : parseRateLimits(rateLimit);
-  assertKeepsSharedLimits(rateLimits, base.rateLimits);
+  assertKeepsSharedLimits(rateLimits, base.rateLimits, isForOneQueue);
   return {
     concurrency: base.concurrency,
     byKey: base.byKey,
@@ -276,17 +278,25 @@ export function resolveFlow(
   };
 }
 
-/** Throws if `limits` would replace a shared limit by accident. An empty list lifts it on purpose. */
+/**
+ * Throws if `limits` would replace a shared limit by accident. An empty list lifts it on purpose.
+ * An unnamed limit counts each queue separately, so one queue may also exchange it for a new shared
+ * limit of the same kind.
+ */
 function assertKeepsSharedLimits(
   limits: readonly RateLimitOptions[],
   replacedLimits: readonly RateLimitOptions[],
+  isForOneQueue: boolean,
 ): void {
+  const newSharedLimits = limits.filter((limit) =>
+    isShared(limit) && !replacedLimits.some((replaced) => repeats(limit, replaced))
+  );
+  const isExchanged = ({ name, key, cost }: RateLimitOptions): boolean =>
+    isForOneQueue && name === undefined &&
+    newSharedLimits.some((limit) => !limit.key === !key && !limit.cost === !cost);
   const dropped = replacedLimits.find((replaced) =>
-    (replaced.shared || replaced.store) &&
-    !limits.some((limit) =>
-      hasSameCounter(limit, replaced) && !limit.store === !replaced.store &&
-      !limit.cost === !replaced.cost
-    )
+    isShared(replaced) && !limits.some((limit) => repeats(limit, replaced)) &&
+    !isExchanged(replaced)
   );
   if (dropped === undefined || limits.length === 0) return;
   throw new BabelQueueError(
@@ -295,6 +305,16 @@ function assertKeepsSharedLimits(
       `${dropped.perMs} ms. Repeat that limit here in a list, or set it only for the queues that ` +
       "need it",
   );
+}
+
+function isShared({ shared, store }: RateLimitOptions): boolean {
+  return shared === true || store !== undefined;
+}
+
+/** Returns true if `limit` counts what `replaced` counts. Its `max` may differ. */
+function repeats(limit: RateLimitOptions, replaced: RateLimitOptions): boolean {
+  return hasSameCounter(limit, replaced) && !limit.store === !replaced.store &&
+    !limit.cost === !replaced.cost;
 }
 
 /** Returns true if two limits of one queue count together, provided that they have one store. */

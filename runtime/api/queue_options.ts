@@ -82,7 +82,7 @@ export function resolveQueues(
     try {
       const resolved = order?.queues.includes(queue)
         ? { queue, flow: resolveMember(queue, own, order), order }
-        : { queue, flow: resolveFlow(own, flow) };
+        : { queue, flow: resolveFlow(own, flow, true) };
       assertWorks(resolved);
       return resolved;
     } catch (error) {

@@ -31,6 +31,7 @@ function countingStore({ clock }: Fleet, delayOf?: (grantCount: number) => numbe
 
 const DOCUMENT = "urn:babel:docs:document";
 const QUOTA = { max: 3, perMs: 60_000, shared: true };
+const HOURLY = { max: 7, perMs: 3_600_000, shared: true };
 const LOCAL = { max: 100, perMs: 1_000 };
 
 const DROPPING: Record<string, RunOptions> = {
@@ -39,6 +40,11 @@ const DROPPING: Record<string, RunOptions> = {
   "the same limit with another name": { rateLimit: { ...QUOTA, name: "other" } },
   "the same limit with a key": { rateLimit: { ...QUOTA, key } },
   "a queue's own limit": { queues: { default: { rateLimit: LOCAL } } },
+  "a worker's shared limit with another period": { rateLimit: HOURLY },
+  "a queue's shared limit with a key": { queues: { default: { rateLimit: { ...HOURLY, key } } } },
+  "a queue's shared limit with a cost": {
+    queues: { default: { rateLimit: { ...HOURLY, cost: () => 1 } } },
+  },
 };
 
 for (const [what, run] of Object.entries(DROPPING)) {
@@ -48,6 +54,38 @@ for (const [what, run] of Object.entries(DROPPING)) {
     await assert.rejects(bq.handle(URN, () => {}).run(run), { code: "invalid_option", message });
     await bq.close();
   });
+}
+
+for (
+  const { what, rateLimit } of [
+    { what: "has a name", rateLimit: { ...QUOTA, name: "partner" } },
+    { what: "is omitted from a list that repeats another", rateLimit: [QUOTA, HOURLY] },
+  ]
+) {
+  test(`a queue's shared limit cannot replace a client's limit that ${what}`, async () => {
+    const bq = new BabelQueue(memory(), { companion: true, rateLimit }).handle(URN, () => {});
+    const message = /would replace the shared limit of 3 per 60000 ms/;
+    await assert.rejects(bq.run({ queues: { default: { rateLimit: HOURLY } } }), { message });
+    await bq.close();
+  });
+}
+
+for (
+  const { what, kind } of [
+    { what: "neither has a key or a cost", kind: {} },
+    { what: "both have a key", kind: { key: () => "north" } },
+    { what: "both have a cost", kind: { cost: () => 1 } },
+  ]
+) {
+  test(`a queue's shared limit replaces the client's unnamed limit if ${what}`, () =>
+    withFleet(async (fleet) => {
+      await fleet.publish(10, () => ({ ms: 0 }));
+      const { bq, work } = fleet.member({ rateLimit: { ...QUOTA, ...kind } });
+      const queues = { [bq.internals.queue]: { rateLimit: { ...HOURLY, ...kind } } };
+      void bq.handle(URN, work).run({ queues });
+      await fleet.clock.advance(1_000);
+      assert.equal(fleet.runs.length, HOURLY.max);
+    }));
 }
 
 for (const [rateLimit, count] of [[[LOCAL, { ...QUOTA, max: 5 }], 5], [[], 10]] as const) {

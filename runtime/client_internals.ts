@@ -23,8 +23,7 @@ export function createInternals(parts: ClientParts, registration: Registration):
     limits,
     maxAttempts,
     retryDelayMs(attempt, { retry = {} }): number {
-      const handlerRetry = checkRetryOptions(retry, options.retry.baseMs);
-      return retryDelayMs({ ...options.retry, ...handlerRetry }, attempt, 1);
+      return retryDelayMs({ ...options.retry, ...checkRetryOptions(retry) }, attempt, 1);
     },
     stallAfterMs,
     queue,

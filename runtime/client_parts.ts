@@ -55,7 +55,7 @@ export function createClientParts(transport: Transport, options: ResolvedOptions
   const hub = new EventHub(onEvent, clock);
   const emit = (event: BabelQueueEvent): void => hub.emit(event);
   const sourceOf = (name: string): string | undefined => transport.forCompanion?.sourceOf?.(name);
-  const router = new Router(options.retry.baseMs);
+  const router = new Router(options.retry);
   const deadlines = new Deadlines(clock);
   const connection = new Connection(transport, clock, random, hub);
   const uses = { outbox: false };

@@ -7,7 +7,6 @@
  */
 
 import { type Clock, systemClock, systemRandom } from "../../core/clock.ts";
-import { BabelQueueError } from "../../core/errors.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import type { BabelQueueEvent } from "./events.ts";
 import {
@@ -54,7 +53,7 @@ export interface RetryOptions {
   readonly baseMs?: number;
   /**
    * The factor between one wait and the next, at least 1. With 1 the wait stays constant, and with
-   * 2 it doubles, up to `maxMs`. It requires `baseMs`, which a handler may inherit from its client.
+   * 2 it doubles, up to `maxMs`. Above 1, each handler needs `baseMs`, its own or the client's.
    *
    * @default {1}
    */
@@ -448,10 +447,9 @@ export function resolveOptions(options: BabelQueueOptions = {}): ResolvedOptions
 /**
  * Validates the `retry` option of a client or a handler, and returns the fields that are set.
  *
- * @param inheritedBaseMs For a handler, its client's `retry.baseMs`.
  * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the allowed range.
  */
-export function checkRetryOptions(retry: RetryOptions, inheritedBaseMs?: number): RetryOptions {
+export function checkRetryOptions(retry: RetryOptions): RetryOptions {
   const checks: Record<keyof RetryOptions, OptionCheck> = {
     baseMs: duration(0),
     multiplier: checkMultiplier,
@@ -459,15 +457,7 @@ export function checkRetryOptions(retry: RetryOptions, inheritedBaseMs?: number)
     jitter: oneOf("none", "full"),
     maxLocalDelayMs: duration(0),
   };
-  const checked = checkOptions(retry, checks, "retry.");
-  if (checked.multiplier !== undefined && (checked.baseMs ?? inheritedBaseMs) === undefined) {
-    throw new BabelQueueError(
-      "invalid_option",
-      "Cannot set option 'retry.multiplier': it multiplies 'retry.baseMs', which is not set; " +
-        "set 'retry.baseMs' too, or remove the multiplier to keep the default delays",
-    );
-  }
-  return checked;
+  return checkOptions(retry, checks, "retry.");
 }
 
 /**

@@ -10,7 +10,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import type { BatchHandler, BatchRoute } from "./batch_handler.ts";
 import type { Handler, HandlerContext } from "./context.ts";
 import { isDefinition, type MessageDefinition, queueOf } from "./message.ts";
-import { checkRetryOptions, type RetryOptions } from "./options.ts";
+import { type Backoff, checkRetryOptions, type RetryOptions } from "./options.ts";
 import type { Middleware } from "./plugin.ts";
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import { nearest } from "../../internal/util/nearest.ts";
@@ -137,11 +137,11 @@ export class Router {
   readonly #singleMessageQueues: Set<string | undefined> = new Set();
   /** Caches the results of `nearestUrn` until a handler is added. */
   readonly #nearestUrnCache: Map<string, string | undefined> = new BoundedMap(MAX_CACHED_URNS);
-  readonly #clientBaseMs: number | undefined;
+  readonly #clientRetry: Partial<Backoff>;
 
-  /** @param clientBaseMs The client's `retry.baseMs`, which its handlers inherit. */
-  constructor(clientBaseMs?: number) {
-    this.#clientBaseMs = clientBaseMs;
+  /** @param clientRetry The client's `retry` option, whose fields its handlers inherit. */
+  constructor(clientRetry: Partial<Backoff> = {}) {
+    this.#clientRetry = clientRetry;
   }
 
   get routes(): HandlerRoute[] {
@@ -257,9 +257,16 @@ export class Router {
     }
     const options = checkOptions(uncheckedOptions, handlerOptionChecks(isBatchHandler));
     const { queue, maxAttempts, timeoutMs, bigint, maxSize = 100, maxWaitMs = 100 } = options;
-    const retry = options.retry === undefined
-      ? undefined
-      : checkRetryOptions(options.retry, this.#clientBaseMs);
+    const retry = options.retry === undefined ? undefined : checkRetryOptions(options.retry);
+    const { baseMs, multiplier = 1 } = { ...this.#clientRetry, ...retry };
+    if (multiplier !== 1 && baseMs === undefined) {
+      throw new BabelQueueError(
+        "invalid_option",
+        `Cannot add a handler for '${urn}': 'retry.multiplier' is ${multiplier}, but has nothing ` +
+          "to multiply; set 'retry.baseMs' on the handler or the client, or give the handler a " +
+          "multiplier of 1 to keep the default delays",
+      );
+    }
     const routes = this.#routesByUrn.get(urn) ?? [];
     const conflictingRoute = routes.find((route) =>
       route.queue === undefined || queue === undefined || route.queue === queue

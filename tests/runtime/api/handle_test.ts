@@ -302,6 +302,23 @@ test("handle() and handleBatch() refuse a multiplier without baseMs, and registe
   assert.doesNotThrow(() => bq.handle(URN, noop, { retry: { baseMs: 100, multiplier: 2 } }));
 });
 
+test("handle() refuses to inherit a multiplier without baseMs, unless it sets the multiplier to 1", () => {
+  const bq = new BabelQueue(memory(), { retry: { multiplier: 4 } });
+  const refusal = { code: "invalid_option", message: /'retry\.multiplier' is 4/ };
+  assert.throws(() => bq.handle(URN, noop), refusal);
+  assert.throws(() => bq.handle(URN, noop, { retry: { maxMs: 5_000 } }), refusal);
+  assert.doesNotThrow(() => bq.handle(URN, noop, { retry: { multiplier: 1 } }));
+});
+
+test("the client's multiplier applies to a handler's own baseMs", () =>
+  withClient({ retry: { multiplier: 2 } }, async ({ bq, clock, seen }) => {
+    bq.handle(URN, () => Promise.reject(new Error("down")), { retry: { baseMs: 100 } });
+    await bq.publish(URN, {});
+    void bq.run();
+    await clock.advance(1_000);
+    assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [100, 200]);
+  }));
+
 const CAPPED = { maxMs: 30_000 };
 // `client` is the client's `retry` option, and `retry` is the handler's.
 const RETRY_CAPS = [

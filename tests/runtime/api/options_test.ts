@@ -119,8 +119,6 @@ function assertInvalidOption(
 
 /** Builds client options from a name that may be nested, such as `retry.baseMs`. */
 function optionsWith(name: string, value: unknown): BabelQueueOptions {
-  // A multiplier is valid only together with `baseMs`.
-  if (name === "retry.multiplier") return { retry: { baseMs: 1, multiplier: value as number } };
   const [first, second] = name.split(".");
   return (second === undefined
     ? { [first!]: value }
@@ -181,13 +179,6 @@ test("new BabelQueue() accepts each option's boundary values, and undefined", ()
 const invalidOption = (message: RegExp) => ({ code: "invalid_option", message });
 /** Lets a test pass options that the type checker would refuse. */
 const untyped = (options: object): never => options as never;
-
-test("new BabelQueue() throws for retry.multiplier without retry.baseMs", () => {
-  assert.throws(
-    () => new BabelQueue(memory(), { retry: { multiplier: 4 } }),
-    invalidOption(/'retry\.multiplier'.*set 'retry\.baseMs'/),
-  );
-});
 
 test("new BabelQueue() throws for an unknown option, and lists the valid ones", () => {
   const listsClientOptions =

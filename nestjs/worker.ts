@@ -55,7 +55,10 @@ export class NestWorker {
       refuse(START, `no handler serves the queue '${unserved}'`);
     }
     const hasDefaultQueues = queue === undefined && queues === undefined;
-    if (hasDefaultQueues) summary.warnings.forEach(this.#bq.internals.emit);
+    // With `queue` or `queues`, a schedule's queue may be left to another worker on purpose.
+    if ((queue ?? runOptions.queues) === undefined) {
+      summary.scheduleWarnings(priority).forEach(this.#bq.internals.emit);
+    }
 
     const running = this.#bq.run({
       ...runOptions,

@@ -121,8 +121,10 @@ class WorkerProcess {
     this.#probeServer = probes && new ProbeServer();
     const probesUrl = probes && await this.#probeServer!.listen(probes.port, probes.host);
     this.#printLocation(probesUrl);
-    const hasDefaultQueues = (options.queue ?? options.queues ?? options.priority) === undefined;
-    if (hasDefaultQueues) this.#summary.warnings.forEach(this.#bq.internals.emit);
+    // With `queue` or `queues`, a schedule's queue may be left to another worker on purpose.
+    if ((options.queue ?? options.queues) === undefined) {
+      this.#summary.scheduleWarnings(options.priority).forEach(this.#bq.internals.emit);
+    }
     this.#services = new Services(services, this.#shutdown);
     const threadGroup = threads && this.#startThreads(threads);
     const source = threadGroup ?? this.#bq;

@@ -11,6 +11,7 @@ import type { BodyLimits } from "../../core/limits.ts";
 import type { Outgoing, Transport } from "../../transports/kit/transport.ts";
 import type { Handler, MessageContext } from "./context.ts";
 import type { Middleware, Plugin } from "./plugin.ts";
+import type { Priority } from "./queue_options.ts";
 import type { HandleOptions } from "./router.ts";
 import type { BabelQueueEvent } from "./events.ts";
 import type { MessageDefinition } from "./message.ts";
@@ -122,8 +123,11 @@ export interface ClientInternals {
     readonly queues: readonly string[];
     /** True if a handler is not restricted to one queue. */
     readonly servesEveryQueue: boolean;
-    /** One for each schedule whose message has a handler, but goes to none of `queues`. */
-    readonly warnings: readonly BabelQueueEvent[];
+    /**
+     * Returns a warning for each schedule that has a handler, but publishes to an unread queue. The
+     * worker reads the queues in `priority`, or else `queues`.
+     */
+    scheduleWarnings(priority: Priority | undefined): readonly BabelQueueEvent[];
     /** True if the application receives the events, through `onEvent` or `events()`. */
     readonly hasListener: boolean;
     /** The client's option of that name. */

@@ -5,8 +5,10 @@
  * @module
  */
 
+import type { BabelQueueEvent } from "./events.ts";
 import type { ClientInternals } from "./internals.ts";
 import { queueOf } from "./message.ts";
+import { queueNamesOf } from "./queue_options.ts";
 import type { HandlerRoute } from "./router.ts";
 
 /** The result of `internals.summary()`. */
@@ -25,7 +27,7 @@ export function summarizeQueues(
   schedules: Iterable<ScheduleTarget>,
   clientQueue: string,
   sourceOf: (queue: string) => string | undefined,
-): Pick<ClientSummary, "queues" | "servesEveryQueue" | "warnings"> {
+): Pick<ClientSummary, "queues" | "servesEveryQueue" | "scheduleWarnings"> {
   const boundQueues = routes.flatMap(({ queue }) => queue ?? []);
   // A definition may name a topic, which a worker can read only through a subscription.
   const readerOf = (target: string): string =>
@@ -34,17 +36,21 @@ export function summarizeQueues(
     routes.map(({ queue, definition }) => queue ?? readerOf(queueOf(definition) ?? clientQueue)),
   );
   const handledUrns = new Set(routes.map(({ urn }) => urn));
+  const handledSchedules = [...schedules].filter(({ urn }) => handledUrns.has(urn));
   return {
     queues: [...queues],
     servesEveryQueue: boundQueues.length < routes.length,
-    warnings: [...schedules]
-      .filter(({ urn, queue }) => handledUrns.has(urn) && !queues.has(readerOf(queue)))
-      .map(({ name, queue }) => ({
+    scheduleWarnings(priority): BabelQueueEvent[] {
+      const consumed = priority ? queueNamesOf(priority) : [...queues];
+      const isUnread = ({ queue }: ScheduleTarget): boolean =>
+        !consumed.some((reader) => reader === queue || sourceOf(reader) === queue);
+      return handledSchedules.filter(isUnread).map(({ name, queue }) => ({
         level: "warn",
         type: "warning",
         code: "unreadQueue",
         message: `the schedule '${name}' publishes to '${queue}' and has a handler here, but ` +
           "this worker does not consume that queue; list the queues to consume in 'queues'",
-      })),
+      }));
+    },
   };
 }

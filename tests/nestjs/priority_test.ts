@@ -8,6 +8,7 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue, memory, MemoryStore } from "@bq/core";
+import { recorder } from "@bq/core/testing";
 import { eventually, test } from "../fixtures/harness.ts";
 import { handling, queueModule, startApp } from "./fixture.ts";
 
@@ -59,3 +60,40 @@ test("the application does not start if no handler serves a queue in 'priority'"
     /no handler serves the queue 'free'/,
   );
 });
+
+for (
+  const { what, worker, warnings } of [
+    {
+      what: "warns if 'priority' omits",
+      worker: { priority: ["paid", "free"] },
+      warnings: ["unreadQueue"],
+    },
+    { what: "is quiet if 'priority' has", worker: { priority: ["paid", "orders"] }, warnings: [] },
+    {
+      what: "is quiet if 'queues' omits",
+      worker: { priority: ["paid", "free"], queues: ["paid", "free"] },
+      warnings: [],
+    },
+  ]
+) {
+  test(`the worker ${what} a schedule's queue`, async () => {
+    const urn = "urn:babel:pages:clean";
+    class Cleaner {
+      run(): void {}
+    }
+    const scheduling = {
+      provide: "schedule",
+      inject: [BabelQueue],
+      useFactory: (bq: BabelQueue) => bq.schedule("clean", { everyMs: 60_000 }, urn, {}),
+    };
+    const seen = recorder();
+
+    const app = await startApp({
+      imports: [queueModule({ companion: true, onEvent: seen, worker })],
+      providers: [handling(urn, Cleaner), scheduling],
+    });
+    await app.close();
+
+    assert.deepEqual(seen.of("warning").map(({ code }) => code), warnings);
+  });
+}

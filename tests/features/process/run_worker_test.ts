@@ -152,6 +152,45 @@ for (
   });
 }
 
+for (
+  const { what, options, warnings } of [
+    {
+      what: "warns if a list omits",
+      options: { priority: ["paid", "free"] },
+      warnings: ["unreadQueue"],
+    },
+    {
+      what: "warns if weights omit",
+      options: { priority: { paid: 9, free: 1 } },
+      warnings: ["unreadQueue"],
+    },
+    { what: "is quiet if the list has", options: { priority: ["paid", "reports"] }, warnings: [] },
+    {
+      what: "is quiet if a subscription in the list reads",
+      options: { priority: ["paid", "reports::billing"] },
+      warnings: [],
+    },
+    {
+      what: "is quiet if 'queues' omits",
+      options: { priority: ["paid", "free"], queues: ["paid", "free"] },
+      warnings: [],
+    },
+  ]
+) {
+  test(`with 'priority', runWorker() ${what} a schedule's queue`, async () => {
+    const inner = memory();
+    const sourceOf = (queue: string) => queue === "reports::billing" ? "reports" : undefined;
+    const transport = { ...inner, forCompanion: { ...inner.forCompanion, sourceOf } };
+    const { bq, seen, run, stop } = setUp({ companion: true, queue: "reports" }, transport);
+    await bq.handle(URN, doNothing).schedule("report", { everyMs: 60_000 }, URN, {});
+    const running = run(options);
+    await startedQueues(seen);
+    stop();
+    await running;
+    assert.deepEqual(seen.of("warning").map(({ code }) => code), warnings);
+  });
+}
+
 test("runWorker() passes the options of run() on", async () => {
   const { bq, run, stop } = setUp();
   let running = 0;

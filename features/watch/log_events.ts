@@ -5,10 +5,16 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { catchRejection, escapeControls, formatStackAndCauses } from "../../core/thrown.ts";
+import {
+  catchRejection,
+  escapeControls,
+  formatStackAndCauses,
+  messageOf,
+} from "../../core/thrown.ts";
 import { MAX_MESSAGE_LENGTH, truncateText } from "../../core/shorten.ts";
 import { toErrorSummary } from "../../runtime/api/event_json.ts";
 import { type BabelQueueEvent, describeEvent } from "../../runtime/api/events.ts";
+import { LIMITED_MESSAGE } from "../../runtime/delivery/limited_error.ts";
 import { checkOptions, oneOf } from "../../internal/util/option_checks.ts";
 
 /** A logger with a method for each level, such as `console`, pino, LogTape or winston. */
@@ -19,7 +25,7 @@ export type EventLogger = {
 /** Options of {@linkcode logEvents}. */
 export interface LogEventsOptions {
   /**
-   * The lowest level that is logged. `debug` adds a line for each handled message.
+   * The lowest level that is logged. `debug` adds a line for each handled or waiting message.
    *
    * @default {"info"}
    */
@@ -28,8 +34,13 @@ export interface LogEventsOptions {
 
 const LEVELS = ["debug", "info", "warn", "error"] as const;
 
-/** Events that a healthy program emits constantly. They are logged at `debug` level. */
-const ROUTINE_EVENTS: readonly string[] = ["handled", "outboxPublished", "outboxBacklog"];
+/** Events that a healthy program emits constantly. */
+const ROUTINE_EVENTS: readonly string[] = [
+  "handled",
+  "released",
+  "outboxPublished",
+  "outboxBacklog",
+];
 
 /**
  * Creates an `onEvent` listener that logs each event as one line, with the event's fields.
@@ -71,13 +82,20 @@ export function logEvents(
   }
   const buildArguments = detectCallingConvention(logger);
   return (event) => {
-    const level = ROUTINE_EVENTS.includes(event.type) ? "debug" : event.level;
+    const level = isRoutine(event) ? "debug" : event.level;
     if (LEVELS.indexOf(level) < LEVELS.indexOf(minLevel)) return;
     const result = methods[methodNameFor(level)]!(
       ...buildArguments(describeEvent(event), toLogFields(event), event) as never[],
     );
     catchRejection("logger", result);
   };
+}
+
+/** Returns true for an event that is logged at `debug` level, such as a wait for a rate limit. */
+function isRoutine(event: BabelQueueEvent): boolean {
+  if (event.type === "returned") return event.cause === "surplus";
+  if (event.type === "deferred") return messageOf(event.error) === LIMITED_MESSAGE;
+  return ROUTINE_EVENTS.includes(event.type);
 }
 
 type Fields = Readonly<Record<string, unknown>>;

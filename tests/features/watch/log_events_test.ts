@@ -10,10 +10,11 @@
 import assert from "node:assert/strict";
 import { Console } from "node:console";
 import { Writable } from "node:stream";
-import { BabelQueue, type BabelQueueEvent, logEvents, memory } from "@bq/core";
+import { BabelQueue, type BabelQueueEvent, DeferError, logEvents, memory } from "@bq/core";
 import { configureSync, getLogger, type LogRecord, resetSync } from "@logtape/logtape";
 import { Logger } from "@nestjs/common";
 import { pino } from "pino";
+import { LimitedError } from "../../../runtime/delivery/limited_error.ts";
 import { captureConsoleWarnings } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -141,3 +142,44 @@ test("logEvents() refuses a logger that is missing a level's method", () => {
 test("logEvents() refuses an unknown level", () => {
   assert.throws(() => logEvents(console, { level: "trace" as never }), /'level'/);
 });
+
+for (
+  const { what, event, level } of [
+    { what: "a release", event: { type: "released", delayMs: 5 }, level: "debug" },
+    { what: "a returned surplus", event: { type: "returned", cause: "surplus" }, level: "debug" },
+    {
+      what: "a wait for a rate limit",
+      event: { type: "deferred", error: new LimitedError(5) },
+      level: "debug",
+    },
+    {
+      what: "a thread's wait for a rate limit",
+      event: { type: "deferred", error: structuredClone(new LimitedError(5)) },
+      level: "debug",
+    },
+    {
+      what: "a handler's deferral",
+      event: { type: "deferred", error: new DeferError(5) },
+      level: "info",
+    },
+    {
+      what: "a return after a failed write",
+      event: { type: "returned", cause: "writeFailed" },
+      level: "info",
+    },
+    { what: "a retry", event: { type: "retried", delayMs: 5 }, level: "info" },
+  ] as const
+) {
+  test(`${what} is logged at ${level} level`, () => {
+    const levels: string[] = [];
+    const recordAt = (name: string) => () => levels.push(name);
+    const logger = {
+      debug: recordAt("debug"),
+      info: recordAt("info"),
+      warn: recordAt("warn"),
+      error: recordAt("error"),
+    };
+    logEvents(logger, { level: "debug" })({ level: "info", ...SUBJECT, ...event });
+    assert.deepEqual(levels, [level]);
+  });
+}

@@ -104,8 +104,10 @@ test("logEvents() logs a wait for a rate limit without a stack trace", () => {
   const lines: string[] = [];
   const write = (...parts: unknown[]) => void lines.push(JSON.stringify(parts));
   const logger = { debug: write, info: write, warn: write, error: write };
-  const logToLogger = logEvents(logger);
-  const logToConsole = logEvents(Object.assign({ groupCollapsed() {} }, logger));
+  const logToLogger = logEvents(logger, { level: "debug" });
+  const logToConsole = logEvents(Object.assign({ groupCollapsed() {} }, logger), {
+    level: "debug",
+  });
   const rateLimit = { ...LIMIT, max: 1, perMs: 60_000 };
   return withClient({ rateLimit, deadLetter: true }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => {});

@@ -45,6 +45,8 @@ interface DriverShape {
   readonly transaction?: unknown;
   readonly client?: unknown;
   readonly isTransaction?: unknown;
+  readonly manager?: unknown;
+  readonly createQueryBuilder?: unknown;
   readonly options?: { readonly max?: unknown };
   readonly config?: { readonly connectionLimit?: unknown };
   readonly pool?: DriverShape;
@@ -69,7 +71,7 @@ export function toRunner(dialect: SqlDialect, client: unknown): SqlRunner {
         "add the result of outbox.statement() to your batch instead",
     );
   }
-  if (shape.dialect === undefined) {
+  if (shape.dialect === undefined && !isFromTypeorm(shape)) {
     if (dialect === "sqlite" && isFunction(shape.prepare)) {
       return sqliteRunner(client as SqliteDatabase);
     }
@@ -107,6 +109,14 @@ export function toTransactionRunner(dialect: SqlDialect, transaction: unknown): 
       "connection on which you ran BEGIN. To publish without other writes, begin a transaction " +
       "or pass one connection",
   );
+}
+
+/**
+ * Returns true for TypeORM's manager, and for a data source, repository or query runner, which each
+ * have one. Their `query` would run a statement like that of `pg`, but returns another result.
+ */
+function isFromTypeorm(shape: DriverShape): boolean {
+  return isFunction(toDriverShape(shape.manager ?? shape).createQueryBuilder);
 }
 
 /** Names a value that spreads its statements over several connections. Undefined for any other. */

@@ -34,7 +34,12 @@ export const ORMS: Readonly<Record<string, Open>> = {
     return {
       transaction: (work) =>
         source.transaction((manager) =>
-          work(typeormRunner!(manager, dialect), { manager, runner: manager.queryRunner, source })
+          work(typeormRunner!(manager, dialect), {
+            manager,
+            runner: manager.queryRunner,
+            source,
+            sourceManager: source.manager,
+          })
         ),
       outside: () => typeormRunner!(source.manager, dialect),
       locking: (table, work) =>

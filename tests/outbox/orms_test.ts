@@ -59,6 +59,7 @@ for (const kind of ["postgres", "mysql", "mariadb", "sqlite"] as const) {
             seen: { committed: true, undone: false },
             rollback: "Error: undo",
             jobsFailure: "none",
+            refusedRowCount: 0,
           });
 
           // The recipe throws if it is used outside a transaction.

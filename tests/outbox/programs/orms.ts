@@ -100,7 +100,13 @@ const jobsFailure = await failureOf(() =>
   assertJobsFollowTransaction(store, (work) => orm.transaction(work))
 );
 
+async function countRows(): Promise<number> {
+  const [row] = await executor.query(`SELECT COUNT(*) AS n FROM ${table}`);
+  return Number(row!["n"]);
+}
+
 // Pass the ORM's own objects without the recipe's wrapper. Every call should be refused.
+const rowCountBefore = await countRows();
 const refusals: Record<string, string> = {};
 await failureOf(() =>
   orm.transaction(async (_, bare) => {
@@ -117,11 +123,24 @@ await failureOf(() =>
   })
 );
 
+const refusedRowCount = await countRows() - rowCountBefore;
+
 const seen = {
   committed: await idempotencyStore.seen("committed"),
   undone: await idempotencyStore.seen("undone"),
 };
-console.log(JSON.stringify({ published, seen, rollback, jobsFailure, outside, rival, refusals }));
+console.log(
+  JSON.stringify({
+    published,
+    seen,
+    rollback,
+    jobsFailure,
+    outside,
+    rival,
+    refusals,
+    refusedRowCount,
+  }),
+);
 await orm.close();
 await executor.execute(`DROP TABLE ${table}`);
 await executor.execute(`DROP TABLE ${table}_marks`);

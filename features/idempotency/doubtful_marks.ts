@@ -17,7 +17,7 @@
 
 import { NonRetriableError } from "../../core/errors.ts";
 import { type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
-import { hashOf, type Identity } from "./identity.ts";
+import { hashOf, type Identity, isOwnMark } from "./identity.ts";
 
 /** The consumer of a doubtful mark for which no message has been dead-lettered yet. */
 export const MAY_BE_UNFINISHED = 100_000_000;
@@ -32,11 +32,11 @@ export function mayHaveStoppedEarly(ctx: HandlerContext): boolean {
 }
 
 /** Returns true if a mark with the consumer `markedBy` is doubtful. */
-export function isDoubtful(markedBy: number, { consumer }: Identity): boolean {
+export function isDoubtful(markedBy: number, identity: Identity): boolean {
   const isReserved = markedBy >= MAY_BE_UNFINISHED &&
     markedBy <= MAY_BE_UNFINISHED + DEAD_LETTER_CONSUMERS;
   // A message's own consumer may happen to be a reserved number. Its mark is then an ordinary one.
-  return isReserved && markedBy !== consumer;
+  return isReserved && !isOwnMark(markedBy, identity);
 }
 
 /** Returns the consumer of a mark that waits for the redrive of this message. */

@@ -12,14 +12,19 @@
  * as the consumer: a redelivery is skipped, and another message is dead-lettered.
  *
  * A key that shows an empty value, as `order:null` does, is more often right. Its mark names the
- * payload: an equal payload is skipped, and another is dead-lettered.
+ * payload: an equal payload is skipped, and another is dead-lettered. Ciphertext differs with each
+ * publish, so payloads are compared in clear where possible.
  *
  * @module
  */
 
+import type { JsonObject } from "../../core/envelope.ts";
 import { BabelQueueError, NonRetriableError } from "../../core/errors.ts";
+import { isExactNumber } from "../../core/exact_numbers.ts";
+import { parseExactly } from "../../core/numbers.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import { type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
+import { markSupportOf, type MessageOrigin } from "../../runtime/api/marks.ts";
 import { findGap, type Gap } from "./incomplete_keys.ts";
 import type { IdempotentOptions } from "./options.ts";
 import { isUsableId, keyOfMessage } from "./store.ts";
@@ -30,6 +35,8 @@ export interface Identity {
   readonly id: string;
   /** Undefined for a complete `key`, whose mark counts for every consumer. */
   readonly consumer?: number | undefined;
+  /** The consumer that a worker writes if it cannot decrypt this message. That mark counts too. */
+  readonly ciphertextConsumer?: number | undefined;
   /** Set for an incomplete `key`. */
   readonly gap?: Gap;
 }
@@ -49,7 +56,7 @@ export function identify(ctx: HandlerContext, key: IdempotentOptions["key"]): Id
     const id = keyOfMessage(userKey, ctx.envelope?.meta);
     const gap = userKey === ctx.messageId ? undefined : findGap(userKey, ctx.data);
     if (gap === undefined) return { id };
-    const name = gap === "missing" ? nameOfMessage(ctx) : nameOfPayload(ctx);
+    const name = gap === "missing" ? nameOfMessage(ctx) : nameOfPayload(ctx, ctx.data);
     return { id, consumer: hashOf(name), gap };
   }
   throw new BabelQueueError(
@@ -57,6 +64,25 @@ export function identify(ctx: HandlerContext, key: IdempotentOptions["key"]): Id
     `Cannot deduplicate message '${ctx.messageId}': the option 'key' returned ` +
       `${describeUnusableKey(userKey)}; return a string that is not blank`,
   );
+}
+
+/**
+ * Makes an identity that names the payload name a decrypted copy instead. Decryption may fail here
+ * and still work later, because an inner wrapper may select the key. The ciphertext then stays.
+ */
+export async function withClearPayload(ctx: HandlerContext, identity: Identity): Promise<Identity> {
+  if (!isWorkerContext(ctx)) return identity;
+  const { plugins } = ctx["~origin"] as MessageOrigin;
+  let data = ctx.data as JsonObject;
+  for (const encryption of markSupportOf(plugins, ctx.urn).encryptions) {
+    // A plugin that comes before `idempotent` has already decrypted its fields.
+    if (encryption === ctx["~encryption"]) continue;
+    const decrypted = await encryption.decrypt(ctx.urn, data).catch(() => undefined);
+    data = decrypted?.exact ?? data;
+  }
+  if (data === ctx.data) return identity;
+  const consumer = hashOf(nameOfPayload(ctx, data));
+  return { ...identity, consumer, ciphertextConsumer: identity.consumer };
 }
 
 /** Names only the kind of value, because the value may be personal data. */
@@ -75,18 +101,19 @@ function nameOfMessage(ctx: HandlerContext): string {
 }
 
 /**
- * Returns a text that equal payloads share, whatever the order of their fields. It reads
- * `ctx.data`, because the envelope's ciphertext differs with each publish. Marks contain its hash,
- * so never change it.
+ * Returns a text that equal payloads share, whatever the order of their fields. Marks contain its
+ * hash, so never change it.
  */
-function nameOfPayload(ctx: HandlerContext): string {
-  const normalize = (_: string, value: unknown): unknown => {
+function nameOfPayload(ctx: HandlerContext, data: unknown): string {
+  const normalize = (_: string, member: unknown): unknown => {
+    // A decrypted copy keeps the literals of its numbers, but `1.0` must equal `1`.
+    const value = isExactNumber(member) ? parseExactly(member.rawJSON) : member;
     if (typeof value === "bigint") return String(value);
     if (typeof value !== "object" || value === null || Array.isArray(value)) return value;
     return Object.fromEntries(Object.entries(value).sort(([a], [b]) => a < b ? -1 : 1));
   };
   // If middleware has added a cycle, the mark covers only this message.
-  return orUndefined(() => JSON.stringify(ctx.data, normalize)) ?? nameOfMessage(ctx);
+  return orUndefined(() => JSON.stringify(data, normalize)) ?? nameOfMessage(ctx);
 }
 
 function consumerOf(ctx: HandlerContext): number {
@@ -106,14 +133,20 @@ export function hashOf(text: string): number {
   return 100_000_000 + (hash >>> 0) % 900_000_000;
 }
 
+/** Returns true if a mark with the consumer `markedBy` belongs to this identity. */
+export function isOwnMark(markedBy: number, { consumer, ciphertextConsumer }: Identity): boolean {
+  return markedBy === consumer || markedBy === ciphertextConsumer;
+}
+
 /** Throws if a message's mark names another consumer. A mark without one counts for everyone. */
 export function assertSameConsumer(
   ctx: HandlerContext,
-  { id, consumer, gap }: Identity,
+  identity: Identity,
   markedBy: number | undefined,
 ): void {
+  const { id, consumer, gap } = identity;
   // A custom store may return the number as text, or null for none.
-  if (consumer === undefined || !markedBy || Number(markedBy) === consumer) return;
+  if (consumer === undefined || !markedBy || isOwnMark(Number(markedBy), identity)) return;
   if (gap !== undefined) {
     const finding = gap === "missing"
       ? "'undefined' or '[object …]', and another message"

@@ -9,7 +9,7 @@ import { markBuiltInMiddleware, type Middleware, type Plugin } from "../../runti
 import { repeatCheck } from "../../runtime/api/repeated_plugins.ts";
 import { runWithClaim } from "./claims.ts";
 import { withKeyCheck } from "./encrypted_keys.ts";
-import { identify } from "./identity.ts";
+import { identify, type Identity, withClearPayload } from "./identity.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
 import { watchRepeat } from "./repeat_watcher.ts";
 import type { ClaimingStore } from "./store.ts";
@@ -81,7 +81,10 @@ export function idempotent(store: ClaimingStore, options: IdempotentOptions = {}
         ctx["~run"].hasSharedKey = true;
       }
       const work = (): Promise<void> => key ? withKeyCheck(ctx, key, next) : next();
-      return runWithClaim(store, settings, ctx, identity, work, handle);
+      const runAs = (claimed: Identity | undefined): Promise<void> =>
+        runWithClaim(store, settings, ctx, claimed, work, handle);
+      if (identity?.gap === "empty") return withClearPayload(ctx, identity).then(runAs);
+      return runAs(identity);
     } catch (error) {
       // The option `key` has failed, and a middleware reports a failure by rejecting.
       return Promise.reject(error);

@@ -200,7 +200,7 @@ export function createContext(
     emit: runner.emit,
     errorRedactors: [],
     run,
-    origin: definition && { definition, plugins: runner.plugins },
+    origin: { definition, plugins: runner.plugins },
     publish: runner.publish,
     slot,
   });

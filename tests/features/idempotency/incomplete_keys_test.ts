@@ -8,7 +8,9 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue, type HandlerContext, type JsonObject, memory } from "@bq/core";
+import { AesGcmCipher, type Cipher, gdpr } from "@bq/core/gdpr";
 import { idempotent, InMemoryStore, type SqlStore, withTransaction } from "@bq/core/idempotency";
+import { mapProvider } from "@bq/core/schema";
 import { bytes } from "../../fixtures/bytes.ts";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -168,3 +170,84 @@ for (
       assert.equal(await deliver("c", { text, order: { id: 3, shop: 2 } }), other);
     }));
 }
+
+const aes = new AesGcmCipher(new Uint8Array(32));
+const schemas = mapProvider({ [URN]: { properties: { payer: { "x-gdpr-sensitive": true } } } });
+
+/** Returns a payload whose key is `order:null`. Each call gives another ciphertext. */
+async function encryptedOrder(payerJson: string): Promise<JsonObject> {
+  return { orderId: null, payer: await aes.encrypt(new TextEncoder().encode(payerJson)) };
+}
+
+function withLaterGdpr(cipher: Cipher, check: (deliver: Deliver) => Promise<void>): Promise<void> {
+  return withWorker((bq, handler) => {
+    bq.use(idempotent(new InMemoryStore(), options)).use(gdpr({ schemas, cipher }));
+    bq.handle(URN, handler);
+  }, check);
+}
+
+for (
+  const { first, second, outcome } of [
+    { first: '"ada"', second: '"ada"', outcome: "skipped" },
+    { first: '"ada"', second: '"bob"', outcome: "dead" },
+    { first: '{"a":1,"b":2}', second: '{"b":2.0,"a":1}', outcome: "skipped" },
+    { first: "9007199254740992", second: "9007199254740993", outcome: "dead" },
+  ]
+) {
+  test(`under a key with null, an encrypted ${second} after ${first} is ${outcome}`, () =>
+    withLaterGdpr(aes, async (deliver) => {
+      assert.equal(await deliver("a", await encryptedOrder(first)), "ran");
+      assert.equal(await deliver("b", await encryptedOrder(second)), outcome);
+    }));
+}
+
+test("under a key with null, a message that was marked by its ciphertext is skipped", async () => {
+  const store = new InMemoryStore();
+  const order = await encryptedOrder('"ada"');
+  await withWorker(
+    (bq, handler) => bq.use(idempotent(store, options)).handle(URN, handler),
+    async (deliver) => assert.equal(await deliver("a", order), "ran"),
+  );
+  await withWorker(
+    (bq, handler) =>
+      bq.use(idempotent(store, options)).use(gdpr({ schemas, cipher: aes })).handle(URN, handler),
+    async (deliver) => assert.equal(await deliver("a", order), "skipped"),
+  );
+});
+
+test("under a key with null, a message runs once if only a later wrapper can decrypt it", () => {
+  let selectedKey: Cipher | undefined;
+  const cipher: Cipher = {
+    encrypt: (plaintext) => selectedKey!.encrypt(plaintext),
+    decrypt: (ciphertext) => selectedKey!.decrypt(ciphertext),
+  };
+  return withWorker((bq, handler) => {
+    bq.use(idempotent(new InMemoryStore(), options));
+    bq.use(async (_, next) => {
+      selectedKey = aes;
+      await next();
+      selectedKey = undefined;
+    });
+    bq.use(gdpr({ schemas, cipher })).handle(URN, handler);
+  }, async (deliver) => {
+    const order = await encryptedOrder('"ada"');
+    assert.equal(await deliver("a", order), "ran");
+    assert.equal(await deliver("a", order), "skipped");
+  });
+});
+
+test("under a key with null, an earlier gdpr() decrypts each message only once", () => {
+  let decryptions = 0;
+  const cipher: Cipher = {
+    encrypt: (plaintext) => aes.encrypt(plaintext),
+    decrypt: (ciphertext) => (decryptions++, aes.decrypt(ciphertext)),
+  };
+  return withWorker((bq, handler) => {
+    bq.use(gdpr({ schemas, cipher })).use(idempotent(new InMemoryStore(), options));
+    bq.handle(URN, handler);
+  }, async (deliver) => {
+    assert.equal(await deliver("a", await encryptedOrder('"ada"')), "ran");
+    assert.equal(await deliver("b", await encryptedOrder('"ada"')), "skipped");
+    assert.equal(decryptions, 2);
+  });
+});

@@ -92,8 +92,9 @@ function describeZodLoss(schema: StandardSchema, exported: JsonSchema): string |
   if (isZodThatDropsMarks(schema)) return OLD_ZOD_LOSS;
   const path = hasMarks(exported) ? findObjectMarkedByMeta(converterOf(schema)!) : undefined;
   if (path === undefined) return undefined;
-  return `${path === "" ? "an object" : `the object at '${path}'`} is marked with .meta(), which ` +
-    "methods such as .extend() and .partial() drop, so its variants would stay unencrypted. " +
+  return `${path === "" ? "a schema" : `the schema at '${path}'`} is marked with .meta(), which ` +
+    ".extend() and z.deepPartial() can drop from an object or a container of objects, so its " +
+    "variants would stay unencrypted. " +
     `Write .check(z.meta({ "${MARK}": true })) instead, which encrypts in the same way`;
 }
 

@@ -22,6 +22,7 @@ interface ZodSchema {
       readonly out: ZodSchema;
       readonly keyType?: ZodSchema;
       readonly valueType?: ZodSchema;
+      readonly discriminator?: string;
       readonly defaultValue?: unknown;
       readonly checks?: readonly {
         readonly _zod?: { readonly def?: { readonly check?: string } };
@@ -36,6 +37,20 @@ interface ZodSchema {
 
 /** Types whose contents are missing from the export, so that a mark inside them would be lost. */
 const OPAQUE_TYPES: readonly string[] = ["custom", "map", "set", "function"];
+
+/** The members of a container's `def` that hold a schema, or a list of schemas. */
+const INNER_SCHEMA_KEYS: readonly string[] = [
+  "innerType",
+  "element",
+  "valueType",
+  "options",
+  "items",
+  "rest",
+  "left",
+  "right",
+  "in",
+  "out",
+];
 
 /** Returns true for zod 4.2, which drops a mark without a trace if a check (`.max()`) follows. */
 export function isZodThatDropsMarks(schema: object): boolean {
@@ -89,8 +104,8 @@ export function exportZod(
 }
 
 /**
- * Returns the path of a nested object that is marked with `.meta()`, if there is one. Methods such
- * as `.extend()` and `.partial()` drop such a mark without a trace.
+ * Returns the path of a nested object, or container of objects, that is marked with `.meta()`, if
+ * there is one. `.extend()`, `z.deepPartial` and others drop such a mark without a trace.
  */
 export function findObjectMarkedByMeta(converter: Converter): string | undefined {
   let foundPath: string | undefined;
@@ -106,10 +121,20 @@ export function findObjectMarkedByMeta(converter: Converter): string | undefined
 
 function isObjectMarkedByMeta(schema: ZodSchema): boolean {
   const def = schema._zod?.def;
-  if (def?.type !== "object" || markOf(schema.meta?.() ?? {}) === null) return false;
+  if (def === undefined || markOf(schema.meta?.() ?? {}) === null) return false;
+  // `z.deepPartial` drops a discriminated union's checks too, so a refusal could offer no fix.
+  if (def.discriminator !== undefined || !mayHoldObject(schema)) return false;
   if (!def.checks?.some((check) => check._zod?.def?.check === "meta")) return true;
   // A check hides its metadata. A copy made from `def` gets the metadata of the checks alone.
   return markOf(schema.clone(def).meta?.() ?? {}) === null;
+}
+
+/** Any lazy schema, such as `z.json()`, counts, because `z.deepPartial` always copies it. */
+function mayHoldObject(schema: ZodSchema | undefined): boolean {
+  const def = schema?._zod?.def;
+  if (def === undefined) return false;
+  if (def.type === "object" || def.type === "lazy") return true;
+  return INNER_SCHEMA_KEYS.flatMap((key) => Reflect.get(def, key)).some(mayHoldObject);
 }
 
 /** A nested `zod/mini` schema has no converter of its own, so the fallback exports it as `{}`. */

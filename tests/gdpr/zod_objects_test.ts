@@ -60,7 +60,7 @@ for (const [what, to] of Object.entries(MARKED_BY_META)) {
   test(`the export refuses ${what} that is marked with .meta(), and advises .check()`, () => {
     assert.throws(() => jsonSchemaOf(defineMessage(URN, z.object({ to }))), {
       code: "invalid_option",
-      message: /the object at 'to' .*\.check\(z\.meta\(/,
+      message: /the schema at 'to' .*\.check\(z\.meta\(/,
     });
   });
 }
@@ -106,5 +106,59 @@ for (const { what, variant, value } of DROPPING_VARIANTS) {
   test(`${what} drops a mark from .check(z.meta()), and marking its result works`, async () => {
     assert.equal(await isEncrypted(variant, value), false);
     assert.equal(await isEncrypted(variant.check(z.meta(MARK)), value), true);
+  });
+}
+
+const HOME = { street: STREET };
+const Shapes = z.discriminatedUnion("kind", [Unmarked.extend({ kind: z.literal("home") })]);
+const CONTAINERS: readonly { what: string; container: z.ZodType; value?: unknown }[] = [
+  { what: "an optional object", container: Unmarked.optional() },
+  { what: "a nullish object", container: Unmarked.nullish() },
+  { what: "an object with a default", container: Unmarked.default({ street: "" }) },
+  { what: "a read-only object", container: Unmarked.readonly() },
+  { what: "a list of objects", container: z.array(Unmarked), value: [HOME] },
+  { what: "a record of objects", container: z.record(z.string(), Unmarked), value: { HOME } },
+  { what: "a union with an object", container: z.union([z.string(), Unmarked]) },
+  { what: "a tuple with an object", container: z.tuple([Unmarked]), value: [HOME] },
+  { what: "a tuple's rest", container: z.tuple([z.int()], Unmarked), value: [1, HOME] },
+  { what: "an intersection", container: Unmarked.and(z.object(FLOOR)) },
+  { what: "a transformed object", container: Unmarked.transform((address) => address) },
+  { what: "a preprocessed object", container: z.preprocess((value) => value, Unmarked) },
+  { what: "an optional discriminated union", container: Shapes.optional() },
+  { what: "z.json()", container: z.json() },
+  { what: "a lazy string", container: z.lazy(() => z.string()), value: STREET },
+];
+
+for (const { what, container, value } of CONTAINERS) {
+  test(`a mark from .meta() on ${what} is refused, and one from .check() survives z.deepPartial`, async () => {
+    await assert.rejects(isEncrypted(container.meta(MARK), value), {
+      code: "invalid_option",
+      message: /is marked with \.meta\(\).*\.check\(z\.meta\(/,
+    });
+    assert.equal(await isEncrypted(z.deepPartial(container.check(z.meta(MARK))), value), true);
+  });
+}
+
+test("a mark from .meta() on a container of strings is accepted, and survives z.deepPartial", async () => {
+  assert.equal(await isEncrypted(z.deepPartial(z.string().optional().meta(MARK)), STREET), true);
+  assert.equal(await isEncrypted(z.deepPartial(z.array(z.string()).meta(MARK)), [STREET]), true);
+});
+
+test("z.deepPartial drops either kind of mark from a discriminated union", async () => {
+  const home = { ...HOME, kind: "home" };
+  for (const marked of [Shapes.meta(MARK), Shapes.check(z.meta(MARK))]) {
+    assert.equal(await isEncrypted(marked, home), true);
+    assert.equal(await isEncrypted(z.deepPartial(marked), home), false);
+  }
+});
+
+const Trimmed = z.codec(z.string(), z.string(), { decode: (text) => text.trim(), encode: String });
+
+for (const name of ["input", "output", "invertCodec"] as const) {
+  test(`z.${name} drops a pipe's mark from .meta(), and marking its result works`, async () => {
+    const derive = z[name] as (pipe: typeof Trimmed) => z.ZodType;
+    const variant = derive(Trimmed.meta(MARK));
+    assert.equal(await isEncrypted(variant, STREET), false);
+    assert.equal(await isEncrypted(variant.check(z.meta(MARK)), STREET), true);
   });
 }

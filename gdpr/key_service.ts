@@ -76,6 +76,21 @@ export class OutageAwareCipher {
     }
   }
 
+  /**
+   * Decrypts a job's result or progress for a reader outside a handler. The health check takes a
+   * reader that may only encrypt for an outage, and it would wait forever. So until a decryption
+   * has worked, the service counts as healthy if it encrypts.
+   *
+   * @throws {DependencyError} in an outage.
+   */
+  decryptForReader(ciphertext: string): Promise<Uint8Array> {
+    const checkHealth = (): Promise<boolean> =>
+      this.#lastGoodCiphertext === undefined
+        ? succeeds(() => this.#cipher.encrypt(probeBytes()))
+        : this.#checkHealth();
+    return this.#decrypt(ciphertext, checkHealth);
+  }
+
   async #lacksPermission(error: unknown, nowMs: number): Promise<boolean> {
     const lastGood = this.#lastGoodCiphertext;
     if (this.#hasEverEncrypted || lastGood === undefined || indicatesOutage(error)) return false;

@@ -351,8 +351,12 @@ export function gdpr(
     encrypt: encryptPayload,
     encryptText: (text, nowMs) =>
       outageAwareCipher.encryptOutput(new TextEncoder().encode(text), nowMs),
-    decryptText: async (ciphertext) =>
-      new TextDecoder().decode(await outageAwareCipher.forMessage().decrypt(ciphertext)),
+    decryptText: async (ciphertext, isForHandler) => {
+      const plaintext = isForHandler
+        ? await outageAwareCipher.forMessage().decrypt(ciphertext)
+        : await outageAwareCipher.decryptForReader(ciphertext);
+      return new TextDecoder().decode(plaintext);
+    },
     // No schema declares an output's names, so only one that looks like a field's name is public.
     redactOutputs: (error, outputs) => redact(error, outputs, (name) => /^[a-z_]\w*$/.test(name)),
     decrypt: async (urn, data) => {

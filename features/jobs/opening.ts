@@ -20,7 +20,8 @@ const MAX_CONCURRENT_OPENS = 32;
 const LOCKED_RESULT = {
   name: DecryptError.bqName,
   message: "The result is encrypted, and this client cannot decrypt it. Add gdpr() with the " +
-    "key of the job's worker. With several keys, the ciphertext must name its own",
+    "key of the job's worker, and with permission to decrypt. With several keys, the ciphertext " +
+    "must name its own",
 } as const;
 
 export function hasLockedResult({ error }: JobStatus): boolean {
@@ -35,6 +36,7 @@ export class Opener {
   readonly #client: ClientInternals;
   readonly #onOpened: OnOpened | undefined;
 
+  /** @param onOpened Set if the reader is a job's handler. */
   constructor(client: ClientInternals, onOpened?: OnOpened) {
     this.#client = client;
     this.#onOpened = onOpened;
@@ -69,11 +71,12 @@ export class Opener {
   /** Returns a result or progress in clear, or undefined if it is locked. */
   async open(value: unknown): Promise<unknown> {
     if (!(value instanceof Sealed)) return value;
+    const isForHandler = this.#onOpened !== undefined;
     // A record does not say which of several plugins has encrypted it.
     let outage: unknown;
     for (const encryption of markSupportOf(this.#client.plugins(), "").encryptions) {
       try {
-        const opened = parseStored(await encryption.decryptText(value.ciphertext));
+        const opened = parseStored(await encryption.decryptText(value.ciphertext, isForHandler));
         this.#onOpened?.(encryption, opened);
         return opened;
       } catch (error) {

@@ -18,8 +18,13 @@ export interface TextEncryption {
    * @param nowMs The time by `Clock.elapsed`.
    */
   encryptText(text: string, nowMs: number): Promise<string>;
-  /** Reverses `encryptText`. It throws `DependencyError` in an outage. */
-  decryptText(ciphertext: string): Promise<string>;
+  /**
+   * Reverses `encryptText`. It throws `DependencyError` in an outage.
+   *
+   * @param isForHandler If true, a cipher that encrypts but has never decrypted counts as an outage
+   *   too, so that the job waits instead of failing.
+   */
+  decryptText(ciphertext: string, isForHandler: boolean): Promise<string>;
   /** Returns an error without its quotes of decrypted results or progress. */
   redactOutputs(error: unknown, outputs: readonly unknown[]): unknown;
 }

@@ -320,6 +320,89 @@ test("in a key service's outage, only the write is retried, and a watcher waits"
     assert.equal(await result, 1);
   }));
 
+/** Returns a cipher that always encrypts, but whose decryption throws what `errorOf` returns. */
+function failingToDecrypt(errorOf: () => Error | undefined): Cipher {
+  const { encrypt, decrypt } = cipherOf();
+  return {
+    encrypt,
+    decrypt(ciphertext) {
+      const error = errorOf();
+      if (error) throw error;
+      return decrypt(ciphertext);
+    },
+  };
+}
+
+/** Runs a marked job that returns "sent". Returns its id, and a second client with `cipher`. */
+async function finishJobForReader(fixture: Fixture, cipher: Cipher) {
+  fixture.jobs.handle(JOB, async (_, ctx) => (await ctx.progress("step"), "sent"));
+  const id = await fixture.jobs.publish(JOB, MARKED);
+  await work(fixture);
+  const { bq, jobs: reader } = fixture.client();
+  bq.use(gdpr({ schemas, cipher }));
+  return { id, reader };
+}
+
+testMarked("a reader that may only encrypt gets a locked result", async (fixture) => {
+  const cipher = failingToDecrypt(() => new Error("access denied"));
+  const { id, reader } = await finishJobForReader(fixture, cipher);
+
+  const status = (await reader.status(id))!;
+  const { state, result, progress, error } = status;
+  assert.deepEqual(
+    { state, result, progress, error: error?.name },
+    { state: "done", result: undefined, progress: undefined, error: "DecryptError" },
+  );
+  assert.deepEqual(await Array.fromAsync(reader.watch(id)), [status]);
+  await assert.rejects(reader.result(id), { name: "DecryptError", message: /permission/ });
+});
+
+for (
+  const { what, error, hasDecrypted } of [
+    { what: "a DependencyError", error: new DependencyError("down"), hasDecrypted: false },
+    { what: "a network error", error: new Error("connect ECONNREFUSED"), hasDecrypted: false },
+    { what: "any error after it has worked", error: new Error("internal"), hasDecrypted: true },
+  ]
+) {
+  testMarked(`a reader waits if only decryption fails, with ${what}`, async (fixture) => {
+    let isDown = false;
+    const cipher = failingToDecrypt(() => isDown ? error : undefined);
+    const { id, reader } = await finishJobForReader(fixture, cipher);
+    if (hasDecrypted) await reader.status(id);
+
+    isDown = true;
+    await assert.rejects(reader.status(id), { code: "dependency" });
+    const result = reader.result(id);
+    await fixture.clock.advance(5_000);
+    isDown = false;
+    await fixture.clock.advance(1_000);
+    assert.equal(await result, "sent");
+  });
+}
+
+testMarked("a new reader reports an outage if encryption fails too", async (fixture) => {
+  const fail = () => Promise.reject(new Error("internal"));
+  const { id, reader } = await finishJobForReader(fixture, { encrypt: fail, decrypt: fail });
+  await assert.rejects(reader.status(id), { code: "dependency" });
+});
+
+testMarked("a parent waits while its worker encrypts, but has never decrypted", async (fixture) => {
+  let isDown = true;
+  const cipher = failingToDecrypt(() => isDown ? new Error("internal") : undefined);
+  const joiner = fixture.client({ queue: "joins", maxAttempts: 1 });
+  joiner.bq.use(gdpr({ schemas, cipher }));
+  joiner.jobs.handle(DOCUMENT, resultsOfParts);
+  void joiner.bq.run();
+  fixture.jobs.handle(JOB, () => "sent");
+  const after = [{ message: JOB, data: MARKED, queue: "default" }];
+  const id = await fixture.jobs.publish(DOCUMENT, {}, { queue: "joins", after });
+  await fixture.run(60_000);
+
+  isDown = false;
+  await fixture.clock.advance(60_000);
+  assert.deepEqual(await fixture.jobs.result(id), ["sent"]);
+});
+
 for (
   const { what, error, message } of [
     { what: "refuses the value", error: new NonRetriableError("no key"), message: /no key/ },

@@ -11,7 +11,6 @@ import type { BodyLimits } from "../../core/limits.ts";
 import type { Outgoing, Transport } from "../../transports/kit/transport.ts";
 import type { Handler, MessageContext } from "./context.ts";
 import type { Middleware, Plugin } from "./plugin.ts";
-import type { Priority } from "./queue_options.ts";
 import type { HandleOptions } from "./router.ts";
 import type { BabelQueueEvent } from "./events.ts";
 import type { MessageDefinition } from "./message.ts";
@@ -127,7 +126,9 @@ export interface ClientInternals {
      * Returns a warning for each schedule that has a handler, but publishes to an unread queue. The
      * worker reads the queues in `priority`, or else `queues`.
      */
-    scheduleWarnings(priority: Priority | undefined): readonly BabelQueueEvent[];
+    scheduleWarnings(
+      priority: readonly string[] | Readonly<Record<string, number>> | undefined,
+    ): readonly BabelQueueEvent[];
     /** True if the application receives the events, through `onEvent` or `events()`. */
     readonly hasListener: boolean;
     /** The client's option of that name. */

@@ -3,16 +3,15 @@
 -- KEYS    1 a hash. The fields numbered `first` to `last` are the entries, each of the form
 --         "<expiry in ms> <starts>". `used` is the sum of their starts, and `paused` is when a
 --         pause ends.
---         2 optionally, a sorted set of the windows' names, scored by their ends. The hash then
---         has no expiry, because a full server would evict it. The caller deletes ended windows.
--- ARGV    the `Step`: count, max, perMs, grainMs, pauseMs, minCount. With a second key, the
---         window's name.
+--         2 optionally, the sorted set in which release 0.20.0 lists its windows.
+-- ARGV    the `Step`: count, max, perMs, grainMs, pauseMs, minCount. With a second key, optionally
+--         the window's name, which makes the window permanent. Any other expires when it ends.
 -- Returns the grant's `taken`, `left` and `waitMs`, and the starts that remain for after a pause.
---         Once 100 windows have ended, it adds the time and their names.
+--         A fifth member is 1 if the second key exists.
 -- Atomic  One HSET makes the whole change. A full server refuses only a script's first write, so
 --         an HDEL that deletes nothing goes first.
 
-local key, window_ends = KEYS[1], KEYS[2]
+local key, window_ends, permanent_name = KEYS[1], KEYS[2], ARGV[7]
 local count, max, per = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
 local grain, pause, min_count = tonumber(ARGV[4]), tonumber(ARGV[5]), tonumber(ARGV[6])
 
@@ -30,7 +29,7 @@ if expiry == -2 or expiry == -1 then
 end
 if type(expiry) == 'number' then
   now = expiry - redis.call('PTTL', key)
-  if was_permanent and window_ends then redis.pcall('PERSIST', key) end
+  if was_permanent then redis.pcall('PERSIST', key) end
 else
   local time = redis.pcall('TIME')
   if not time[1] then
@@ -58,7 +57,6 @@ end
 if pause > 0 then paused = math.max(paused, now + 1 + pause) end
 local taken = (paused > now or max - used < min_count) and 0 or math.min(count, max - used)
 
-local ended
 if taken > 0 or pause > 0 then
   local ends, starts, newest = 0, 0, {}
   if first <= last then ends, starts = entry(last) end
@@ -71,17 +69,18 @@ if taken > 0 or pause > 0 then
   redis.call('HSET', key, 'first', first, 'last', last, 'used', used, 'paused', paused, unpack(newest))
   for at = oldest, first - 1 do redis.call('HDEL', key, at) end
   redis.call('PEXPIREAT', key, math.max(ends, paused))
-  local added = window_ends and redis.pcall('ZADD', window_ends, math.max(ends, paused), ARGV[7])
-  if type(added) == 'number' then redis.pcall('PERSIST', key) end
-  if added == 1 and redis.call('ZCOUNT', window_ends, '-inf', now) >= 100 then
-    ended = { now, redis.call('ZRANGEBYSCORE', window_ends, '-inf', now, 'LIMIT', 0, 100) }
+  if permanent_name then
+    redis.pcall('PERSIST', key)
+    -- A worker of release 0.20.0 would delete the window at the end that it has listed.
+    redis.pcall('ZREM', window_ends, permanent_name)
   end
 end
 
-if paused <= now and used < max then return { taken, max - used, 0, 0, ended } end
+local has_list = window_ends and redis.pcall('EXISTS', window_ends) == 1 and 1 or nil
+if paused <= now and used < max then return { taken, max - used, 0, 0, has_list } end
 local free, unused = paused, max - used
 while used >= max do
   local ends, starts = entry(first)
   first, used, free = first + 1, used - starts, math.max(free, ends)
 end
-return { taken, 0, free - now, unused, ended }
+return { taken, 0, free - now, unused, has_list }

@@ -10,7 +10,8 @@ import assert from "node:assert/strict";
 import { BabelQueue, memory, RateLimitError } from "@bq/core";
 import { EnvelopeCodec } from "@bq/core/codec";
 import { type Companion, memoryCompanion, sqlCompanion } from "@bq/core/companion";
-import { fakeClock } from "@bq/core/testing";
+import { type FakeClock, fakeClock } from "@bq/core/testing";
+import type { RateLimitStore } from "@bq/core/types";
 import { receiveMessages } from "@bq/core/webhook";
 import { redisCompanion } from "@bq/redis";
 import { redisHttpCompanion } from "@bq/redis/http";
@@ -25,6 +26,11 @@ import { withBridge } from "../../transports/redis/http_bridge.ts";
 const URN = "urn:babel:contacts:sync";
 const HOUR_MS = 3_600_000;
 const LIMIT = { max: 2, perMs: HOUR_MS, shared: true } as const;
+const ONE_PER_HOUR = { count: 1, max: 1, perMs: HOUR_MS };
+/** The prefix of a window's key in Redis. */
+const RATE = "{bq:companion}:rate:";
+/** The sorted set in which release 0.20.0 lists its windows. */
+const RATE_ENDS = "{bq:companion}:rate_ends";
 /** The rules of `docs/reference/companion.md`, which do not allow `TIME`. */
 const ACL_RULES = "on >secret ~{bq:companion}:* +@read +@write +@scripting +echo +info +wait";
 
@@ -128,52 +134,129 @@ test("without PEXPIRETIME, as on Redis 6, the error asks for +time, which cures 
   assert.equal(await take("-pexpiretime +time"), 1);
 }, { ignore: noRedis });
 
-test("a window in Redis has no expiry, so that a full server cannot evict it", async () => {
-  const [admin, { store }] = [
-    new Redis(redis().url),
-    createStore(await createRedisUser(ACL_RULES)),
-  ];
-  const name = tableName();
-  const take = (count: number) => store.rateLimits().take(name, { count, max: 2, perMs: HOUR_MS });
-  try {
-    // Release 0.19.0 stores the same fields, but with an expiry.
-    const key = `{bq:companion}:rate:${name}`;
-    await admin.hset(key, { first: 1, last: 1, used: 1, 1: `${Date.now() + HOUR_MS} 1` });
-    await admin.pexpire(key, HOUR_MS);
-    for (const [count, taken] of [[2, 1], [0, 0], [1, 0]] as const) {
-      assert.equal((await take(count)).taken, taken);
-      assert.equal(await admin.pttl(key), -1);
+test(
+  "a window without a key has no expiry in Redis, so that a full server cannot evict it",
+  async () => {
+    const [admin, { store }] = [
+      new Redis(redis().url),
+      createStore(await createRedisUser(ACL_RULES)),
+    ];
+    const name = `${tableName()}/${HOUR_MS}`;
+    const take = (count: number) =>
+      store.rateLimits().take(name, { count, max: 2, perMs: HOUR_MS });
+    try {
+      // Release 0.19.0 stores the same fields, but with an expiry.
+      const key = `{bq:companion}:rate:${name}`;
+      await admin.hset(key, { first: 1, last: 1, used: 1, 1: `${Date.now() + HOUR_MS} 1` });
+      await admin.pexpire(key, HOUR_MS);
+      for (const [count, taken] of [[2, 1], [0, 0], [1, 0]] as const) {
+        assert.equal((await take(count)).taken, taken);
+        assert.equal(await admin.pttl(key), -1);
+      }
+    } finally {
+      admin.disconnect();
+      await store.close();
     }
-  } finally {
-    admin.disconnect();
-    await store.close();
-  }
-}, { ignore: noRedis });
+  },
+  { ignore: noRedis },
+);
 
-test("ended windows in Redis are deleted, apart from one that 0.19.0 has renewed", async () => {
-  const [admin, { store }] = [
-    new Redis(redis().url),
-    createStore(await createRedisUser(ACL_RULES)),
-  ];
-  const prefix = tableName();
-  const take = (name: string, perMs: number) =>
-    store.rateLimits().take(`${prefix}/${name}`, { count: 1, max: 1, perMs });
-  const keyOf = (name: string): string => `{bq:companion}:rate:${prefix}/${name}`;
+/** Runs `body` with a store of the documented Redis user. It starts and leaves the server empty. */
+async function withRedisLimits(
+  body: (limits: RateLimitStore, admin: Redis, clock: FakeClock) => Promise<void>,
+): Promise<void> {
+  const [admin, clock] = [new Redis(redis().url), fakeClock()];
+  const { store } = createStore(await createRedisUser(ACL_RULES));
   try {
-    await take("renewed", 1);
-    await admin.pexpire(keyOf("renewed"), HOUR_MS);
-    await take("running", HOUR_MS);
-    for (let n = 0; n < 100; n++) await take(`ended-${n}`, 1);
-    await eventually(async () => {
-      await take(crypto.randomUUID(), HOUR_MS);
-      assert.ok((await admin.keys(keyOf("ended-*"))).length < 10);
-    });
-    assert.equal(await admin.exists(keyOf("renewed"), keyOf("running")), 2);
+    await admin.flushall();
+    await body(store.rateLimits(clock), admin, clock);
   } finally {
-    admin.disconnect();
     await store.close();
+    await admin.flushall().finally(() => admin.quit());
   }
-}, { ignore: noRedis });
+}
+
+/** Stores a window with one start as release 0.20.0 does: without an expiry, and listed. */
+async function storeListedWindow(admin: Redis, name: string, endsAtMs: number): Promise<void> {
+  await admin.hset(RATE + name, { first: 1, last: 1, used: 1, paused: 0, 1: `${endsAtMs} 1` });
+  await admin.zadd(RATE_ENDS, endsAtMs, name);
+}
+
+const EXPIRING_WINDOWS = [
+  { what: "a key", key: "ann@example.com" },
+  { what: "a key that looks like a period", key: `${HOUR_MS}` },
+  { what: "an empty key", key: "" },
+  { what: "a key so long that the name is a digest", key: "x".repeat(600) },
+];
+
+for (const { what, key } of EXPIRING_WINDOWS) {
+  test(
+    `a window with ${what} expires when it ends, and leaves no other trace`,
+    () =>
+      withRedisLimits(async (limits, admin) => {
+        await limits.take(`mails/${HOUR_MS}/${key}`, ONE_PER_HOUR);
+
+        const keys = await admin.keys("*");
+        assert.equal(keys.length, 1);
+        const [endsAtMs] = (await admin.hget(keys[0]!, "1"))!.split(" ");
+        assert.equal(await admin.pexpiretime(keys[0]!), Number(endsAtMs));
+      }),
+    { ignore: noRedis },
+  );
+}
+
+test(
+  "a refused step gives the keyed windows of 0.20.0 their ends, and empties its list",
+  () =>
+    withRedisLimits(async (limits, admin) => {
+      const [ended, later] = [Date.now() - 1_000, Date.now() + 5 * HOUR_MS];
+      const limit = `mails/${HOUR_MS}`;
+      // These are more windows than one call sweeps.
+      for (let n = 0; n < 450; n++) await storeListedWindow(admin, `${limit}/ended-${n}`, ended);
+      await storeListedWindow(admin, limit, ended);
+      await storeListedWindow(admin, `${limit}/full`, later);
+      await storeListedWindow(admin, `${limit}/renewed`, ended);
+      await admin.pexpireat(`${RATE}${limit}/renewed`, later);
+
+      assert.equal((await limits.take(`${limit}/full`, ONE_PER_HOUR)).taken, 0);
+      await eventually(async () => await admin.exists(RATE_ENDS) === 0);
+
+      const expiries: Record<string, number> = {};
+      for (const key of await admin.keys("*")) expiries[key] = await admin.pexpiretime(key);
+      assert.deepEqual(expiries, {
+        [RATE + limit]: -1,
+        [`${RATE}${limit}/full`]: later,
+        [`${RATE}${limit}/renewed`]: later,
+      });
+    }),
+  { ignore: noRedis },
+);
+
+test(
+  "the list of 0.20.0 is swept once a minute, but a renewed permanent window leaves it immediately",
+  () =>
+    withRedisLimits(async (limits, admin, clock) => {
+      const limit = `mails/${HOUR_MS}`;
+      const ended = Date.now() - 1_000;
+      const isListEmpty = async () => await admin.exists(RATE_ENDS) === 0;
+      await storeListedWindow(admin, `${limit}/ann`, ended);
+      await limits.take("other/1", ONE_PER_HOUR);
+      await eventually(isListEmpty);
+
+      // A worker of 0.20.0 is still running. It would delete a listed window whose end has passed.
+      await storeListedWindow(admin, limit, ended);
+      await storeListedWindow(admin, `${limit}/bob`, ended);
+      await clock.advance(59_000);
+      // A sweep would share the steps' connection, and so finish before the third step does.
+      for (let step = 0; step < 3; step++) await limits.take(limit, ONE_PER_HOUR);
+      assert.deepEqual(await admin.zrange(RATE_ENDS, "0", "-1"), [`${limit}/bob`]);
+
+      await clock.advance(1_000);
+      await limits.take(limit, ONE_PER_HOUR);
+      await eventually(isListEmpty);
+    }),
+  { ignore: noRedis },
+);
 
 test("a pause times out by the client's clock while Redis is unreachable", async () => {
   const [proxy, clock] = [await startProxy(redis().port), fakeClock()];

@@ -36,7 +36,7 @@ export interface CompanionKeys {
   readonly workerExpiries: string;
   /** A hash from the name of a paused queue to the details of the pause. */
   readonly pauses: string;
-  /** A sorted set of the shared rate limits' names, scored by the end of their windows. */
+  /** A sorted set in which release 0.20.0 lists rate limit windows by name, scored by their ends. */
   readonly rateEnds: string;
   /** A sorted set of a queue's timer ids, scored by due time. */
   due(queue: string): string;

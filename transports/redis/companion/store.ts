@@ -32,7 +32,7 @@ import {
   type WorkerReport,
 } from "@bq/core/companion";
 import type { RateLimitStore } from "@bq/core/rate-limit";
-import type { Clock } from "@bq/core/transport";
+import { type Clock, systemClock } from "@bq/core/transport";
 import {
   bytesOf,
   type RedisArgument,
@@ -48,8 +48,10 @@ import type { Pushes } from "./own_queues.ts";
 /** Keys for minute counts, counters and worker rows expire this long after `KEPT_MS` (one day). */
 const GRACE_MS = 60_000;
 
-/** How long a sweep of rate limit windows counts as being under way. */
-const REPEAT_SWEEP_AFTER_MS = 1_000;
+/** The minimum time between two sweeps of rate limit windows. */
+const SWEEP_INTERVAL_MS = 60_000;
+
+const MAX_WINDOWS_PER_SWEEP_CALL = 200;
 
 /** In place of a due time, an expiry time or an amount, tells a script to remove the entry. */
 const REMOVE = "";
@@ -61,9 +63,6 @@ const MUST_NOT_EXIST = "";
 export const DELETED: Uint8Array = new Uint8Array();
 
 const NO_PUSHES: Pushes = { keys: [], groups: [], elements: [] };
-
-/** The last member of a reply of `step.lua`. */
-type EndedWindows = readonly [nowMs: RedisReply, names: readonly RedisReply[]];
 
 /** The arguments of one condition of `put.lua`. */
 type Condition = readonly [id: string, text: string, timerCount: number];
@@ -77,13 +76,24 @@ type Condition = readonly [id: string, text: string, timerCount: number];
  */
 export type CallKind = "ordinary" | "confirmed" | "counting";
 
+/**
+ * Returns true for a name of the form `<limit>/<perMs>`. Its window has no expiry, so that a full
+ * server cannot evict it. Windows named `<limit>/<perMs>/<key>` or by a digest expire, because their
+ * number is unbounded, and a key may be personal data.
+ */
+function isPermanentWindow(name: string): boolean {
+  // A key may itself end in digits.
+  return /\/\d+$/.test(name) && !/\/\d+\//.test(name);
+}
+
 /** Stores a companion's data under one key prefix. Subclasses send the scripts over TCP or HTTP. */
 export abstract class ScriptStore implements CompanionStore {
   readonly name = "Redis";
   readonly processName: string | undefined = processName();
   readonly "~waitsForReplicas": boolean;
   protected readonly keys: CompanionKeys;
-  #lastSweep: { readonly firstName: string; readonly atMs: number } | undefined;
+  /** By `Clock.elapsed`. */
+  #nextSweepAtMs = -Infinity;
 
   /** @param minReplicas The number of replicas that `run` awaits after a `confirmed` call. */
   constructor(keyPrefix: string, minReplicas: number = 0) {
@@ -344,27 +354,36 @@ export abstract class ScriptStore implements CompanionStore {
     return (await this.#runList(call, signal, addsToCounts ? "counting" : "ordinary")).map(Number);
   }
 
-  rateLimits(clock?: Clock): RateLimitStore {
+  rateLimits(clock: Clock = systemClock): RateLimitStore {
     // A step that is sent twice only wastes starts, so it is an `ordinary` call.
     const applyStep = stepByScript<AbortSignal>(async (script, name, args, signal) => {
       const keys = [this.keys.rate(name), this.keys.rateEnds];
-      const reply = await this.#runList({ script, keys, args: [...args, name] }, signal);
-      const [, , , , ended] = reply;
-      if (ended) this.#sweepWindows(ended as EndedWindows, signal);
+      if (isPermanentWindow(name)) args = [...args, name];
+      const reply = await this.#runList({ script, keys, args }, signal);
+      const [, , , , hasListedWindows] = reply;
+      if (hasListedWindows && clock.elapsed() >= this.#nextSweepAtMs) {
+        this.#nextSweepAtMs = clock.elapsed() + SWEEP_INTERVAL_MS;
+        // After a failure, the next sweep continues with the windows that are still listed.
+        this.#sweepWindows(signal).catch(() => {});
+      }
       return reply;
     });
     return companionRateStore(applyStep, clock);
   }
 
-  /** Deletes the ended windows of rate limits. After a failure, a later step lists them again. */
-  #sweepWindows([time, listed]: EndedWindows, signal: AbortSignal): void {
-    const [atMs, names] = [Number(time), listed.map(replyText)];
-    const last = this.#lastSweep;
-    // Concurrent steps list the same windows.
-    if (last && last.firstName === names[0] && atMs - last.atMs < REPEAT_SWEEP_AFTER_MS) return;
-    this.#lastSweep = { firstName: names[0]!, atMs };
-    const keys = [this.keys.rateEnds, ...names.map(this.keys.rate)];
-    this.run({ script: scripts.SWEEP, keys, args: [`${atMs}`, ...names] }, signal).catch(() => {});
+  /** Empties the list of windows that release 0.20.0 keeps, and lets its keyed windows expire. */
+  async #sweepWindows(signal: AbortSignal): Promise<void> {
+    const { rateEnds, rate } = this.keys;
+    const lastIndex = `${MAX_WINDOWS_PER_SWEEP_CALL - 1}`;
+    for (;;) {
+      const names = await this.#readKey(rateEnds, ["ZRANGE", "0", lastIndex], signal);
+      if (names.length === 0) return;
+      const expiring = names.filter((name) => !isPermanentWindow(name));
+      const keys = [rateEnds, ...expiring.map(rate)];
+      const args = [...expiring, ...names.filter(isPermanentWindow)];
+      const removedCount = Number(await this.run({ script: scripts.SWEEP, keys, args }, signal));
+      if (removedCount < MAX_WINDOWS_PER_SWEEP_CALL) return;
+    }
   }
 
   /** Gives timers a new due time, or removes them if `newDueAt` is `REMOVE`. */

@@ -101,12 +101,12 @@ export const SETTLE: Script = {
     "local timers, claimed, queues = KEYS[1], KEYS[2], KEYS[3]\nlocal first = #KEYS - 2\nlocal lines = {}\nfor i = 1, first - 1 do\nlines[ARGV[i]] = KEYS[i + 3]\nend\nlocal due = ARGV[first]\nif due ~= '' then\nredis.pcall('SREM', claimed, '')\nend\nlocal batch, index = cjson.decode(ARGV[first + 1]), 0\nfor head in string.gmatch(ARGV[first + 2], '[^\\n]*\\n') do\nindex = index + 1\nlocal timer = batch[index]\nlocal id, line, was_sent = timer[1], KEYS[3 + timer[2]], timer[3]\nlocal record = redis.call('HGET', timers, id)\nif record and string.sub(record, 1, #head) == head then\nif due == '' then\nlocal was_claimed = redis.call('SREM', claimed, id) == 1\nif was_claimed or not was_sent then\nredis.call('HDEL', timers, id)\nredis.call('ZREM', line, id)\nend\nelse\nredis.call('ZADD', line, due, id)\nend\nend\nend\nfor queue, line in pairs(lines) do\nif redis.call('EXISTS', line) == 0 then\nredis.call('SREM', queues, queue)\nend\nend\nreturn 1",
 };
 
-/** Deletes the windows of shared rate limits that have ended. See sweep.lua. */
+/** Takes rate limit windows off the list of release 0.20.0, which stores them without an expiry. See sweep.lua. */
 export const SWEEP: Script = {
   name: "sweep",
-  sha: "055bb8ae2dad994ae50deb0ce9169574ec42b560",
+  sha: "0f768105adbba460d848c55eec3bb010f715cac1",
   source:
-    "for i = 2, #KEYS do\nlocal ends = tonumber(redis.call('ZSCORE', KEYS[1], ARGV[i]))\nif ends and ends <= tonumber(ARGV[1]) then\nredis.call('ZREM', KEYS[1], ARGV[i])\nif redis.call('PTTL', KEYS[i]) == -1 then redis.call('DEL', KEYS[i]) end\nend\nend\nreturn 0",
+    "for i = 2, #KEYS do\nlocal ends = redis.call('ZSCORE', KEYS[1], ARGV[i - 1])\nif ends and redis.call('PTTL', KEYS[i]) == -1 then\nredis.call('PEXPIREAT', KEYS[i], string.format('%.0f', tonumber(ends)))\nend\nend\nreturn redis.call('ZREM', KEYS[1], unpack(ARGV))",
 };
 
 /** Returns the workers' status rows that have not expired. See workers.lua. */

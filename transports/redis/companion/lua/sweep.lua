@@ -1,14 +1,13 @@
--- Deletes the windows of shared rate limits that have ended.
--- KEYS    1 the sorted set of the windows' ends, then each window's hash
--- ARGV    the time at which `step.lua` listed the windows, then each window's name
+-- Takes rate limit windows off the list of release 0.20.0, which stores them without an expiry.
+-- KEYS    1 the sorted set of the windows' ends, then the hash of each window that must expire
+-- ARGV    the names of those windows in the same order, then the names of the permanent windows
+-- Returns the number of names that it removed.
 
 for i = 2, #KEYS do
-  -- A start may have renewed the window since it was listed.
-  local ends = tonumber(redis.call('ZSCORE', KEYS[1], ARGV[i]))
-  if ends and ends <= tonumber(ARGV[1]) then
-    redis.call('ZREM', KEYS[1], ARGV[i])
-    -- A worker of release 0.19.0 renews a window with an expiry, and leaves its score alone.
-    if redis.call('PTTL', KEYS[i]) == -1 then redis.call('DEL', KEYS[i]) end
+  local ends = redis.call('ZSCORE', KEYS[1], ARGV[i - 1])
+  -- If the window has an expiry, a later step has renewed it, and its listed end is outdated.
+  if ends and redis.call('PTTL', KEYS[i]) == -1 then
+    redis.call('PEXPIREAT', KEYS[i], string.format('%.0f', tonumber(ends)))
   end
 end
-return 0
+return redis.call('ZREM', KEYS[1], unpack(ARGV))

@@ -80,6 +80,7 @@ export class Feeder {
   /** The published entries whose removal from the line is in flight. */
   #beingRemoved: readonly StoredTimer[] = [];
   #inTransitCount = 0;
+  #releasedCount = 0;
   #backoff: Backoff = { cause: "none", lengthMs: 0, untilMs: -Infinity };
   /** A moving average of the duration of a release. */
   #meanReleaseMs = 0;
@@ -111,6 +112,15 @@ export class Feeder {
   set ahead(count: number) {
     this.#inTransitCount = count;
     this.#picker.expectOnly(count);
+  }
+
+  /** The number of messages released so far. A message counts once its publish has finished. */
+  get releasedCount(): number {
+    return this.#releasedCount;
+  }
+
+  get isReleasing(): boolean {
+    return this.#currentRelease !== undefined;
   }
 
   /** How long receives may get nothing before the released messages count as taken by others. */
@@ -241,6 +251,7 @@ export class Feeder {
     const unblockHandlers = releaser.unremoved.add(messages);
     const { outcomes } = await publishDue(host, line.queue, messages, publishUntilMs);
     this.#lastReleaseAtMs = host.clock.elapsed();
+    this.#releasedCount += messages.length;
     const { sent = [], unsent = [] } = Object.groupBy(
       toRelease.map(({ entry }) => entry),
       (_, index) => outcomes[index]!.status === "confirmed" ? "sent" : "unsent",

@@ -100,6 +100,11 @@ export class Intake {
   readonly #closed: AbortController = new AbortController();
   /** The number of receives in flight at the source. */
   #pendingReceives = 0;
+  /**
+   * The feeder's `releasedCount` at the start of the last receive that waited `ARRIVAL_TIMEOUT_MS`
+   * and got nothing. Those messages have left the broker, but later ones may still be there.
+   */
+  #drainedCount = 0;
   /** The prefetch limit that the worker has asked for. */
   #workerPrefetch: number;
   /** The amount by which that limit is raised to allow for buffered messages. */
@@ -269,9 +274,13 @@ export class Intake {
   }
 
   async #receiveFromBroker(max: number, waitMs: number): Promise<readonly Delivery[]> {
+    const { releasedCount } = this.#feeder;
     this.#pendingReceives++;
     try {
       const deliveries = await this.#source.receive(max, waitMs);
+      if (deliveries.length === 0 && waitMs >= ARRIVAL_TIMEOUT_MS) {
+        this.#drainedCount = releasedCount;
+      }
       if (!this.#restrictsKeys) this.#feeder.arrived(deliveries.length);
       if (this.#isFair) {
         this.#mover.requeuedCount = Math.max(0, this.#mover.requeuedCount - deliveries.length);
@@ -298,12 +307,20 @@ export class Intake {
       this.#releaseIfNeeded();
       await this.#feeder.idle();
       if (line.hasExpiredClaim) await this.#feeder.upkeep.recoverExpired();
-      const expectsMessages = this.#feeder.ahead > 0 || this.#held.waiting.length > 0;
-      if (!expectsMessages && (!line.hasWaiting || this.#services.calls.isDown)) break;
+      if (!this.#expectsMessages && (!line.hasWaiting || this.#services.calls.isDown)) break;
       const deliveries = await this.#receiveFairly(max, ARRIVAL_TIMEOUT_MS);
       if (deliveries.length > 0) return deliveries;
     }
     return [];
+  }
+
+  /**
+   * True if messages may be on their way between the line and the worker. `Feeder.ahead` cannot
+   * answer that, because it is reset after a slow call although the messages are still on the broker.
+   */
+  get #expectsMessages(): boolean {
+    return this.#feeder.releasedCount > this.#drainedCount || this.#feeder.isReleasing ||
+      this.#sweeping !== undefined || this.#held.size > 0;
   }
 
   get #isBufferFull(): boolean {

@@ -95,7 +95,7 @@ export interface ConcurrencyOptions {
    * requires a companion, into which the worker moves the backlog. A key's messages are then
    * only roughly in order.
    *
-   * @default {true with shared.perKey, where possible}
+   * @default {true with shared.perKey on Redis and memory(), unless perKey is 1}
    */
   readonly fair?: boolean;
   /**

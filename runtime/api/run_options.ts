@@ -229,7 +229,9 @@ export function resolveConsumeOptions(
 function withDefaultFairness({ queue, flow }: ResolvedQueue, transport: Transport): Flow {
   const { byKey, shared } = flow;
   if (shared?.perKey === undefined || byKey!.fair !== undefined || byKey!.perKey === 1) return flow;
-  // With `copyFor`, as on Pulsar, the topic's other subscriptions would get every released message.
+  // Other brokers' messages have properties, such as an expiry, that a move to the companion loses.
+  if (transport.name !== "redis" && transport.name !== "memory") return flow;
+  // With `copyFor`, the topic's other subscriptions would get every released message.
   const isImpossible = transport.forCompanion?.copyFor || obstacleToFairness(transport, queue);
   return isImpossible ? flow : { ...flow, byKey: { ...byKey, fair: true } };
 }

@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { planDrop } from "@bq/core/operations";
 import { advanceUntilSettled } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { type Fleet, key, withFleet } from "./fleet_fixture.ts";
+import { type Fleet, key, URN, withFleet } from "./fleet_fixture.ts";
 
 const CAPPED = { key, shared: { perKey: 5 } };
 
@@ -100,6 +100,30 @@ for (const [fair, isStarted] of [[undefined, true], [false, false]] as const) {
       await fleet.clock.advance(1_000);
       assert.equal(fleet.runs.some((run) => run.key === "small"), isStarted);
     }));
+}
+
+const BROKERS = [
+  { name: "redis", options: {}, isMoved: true },
+  { name: "rabbitmq", options: {}, isMoved: false },
+  { name: "sqs", options: {}, isMoved: false },
+  { name: "rabbitmq", options: { fair: true }, isMoved: true },
+];
+
+for (const { name, options, isMoved } of BROKERS) {
+  for (const method of ["run", "consume"] as const) {
+    const result = isMoved ? "moves a backlog to the companion" : "leaves a backlog on the broker";
+    test(`${method}() with shared.perKey and ${JSON.stringify(options)} on ${name} ${result}`, () =>
+      withFleet(async (fleet) => {
+        fleet.wrapTransport = (transport) => ({ ...transport, name });
+        await publishBacklog(fleet, "big", 500, 1_000);
+        const { bq, work } = fleet.member({ concurrency: { ...CAPPED, ...options } });
+        void bq.handle(URN, work)[method]();
+        await fleet.clock.advance(3_000);
+        const { count } = await fleet.store.count(`line ${name}:default`);
+        assert.ok(fleet.runs.length > 0, "no handler has started");
+        assert.equal(count > 0, isMoved, `the companion has ${count} messages`);
+      }));
+  }
 }
 
 test("a key whose first entries were dropped is found behind a full key's backlog", () =>

@@ -101,8 +101,9 @@ export class Intake {
   /** The number of receives in flight at the source. */
   #pendingReceives = 0;
   /**
-   * The feeder's `releasedCount` at the start of the last receive that waited `ARRIVAL_TIMEOUT_MS`
-   * and got nothing. Those messages have left the broker, but later ones may still be there.
+   * The part of the feeder's `releasedCount` that is no longer awaited. Each arrival adds one, so
+   * that new traffic cannot prolong the wait. A receive that gets nothing for `ARRIVAL_TIMEOUT_MS`
+   * adds all that were released before it began, because other workers have taken them.
    */
   #drainedCount = 0;
   /** The prefetch limit that the worker has asked for. */
@@ -278,9 +279,10 @@ export class Intake {
     this.#pendingReceives++;
     try {
       const deliveries = await this.#source.receive(max, waitMs);
-      if (deliveries.length === 0 && waitMs >= ARRIVAL_TIMEOUT_MS) {
-        this.#drainedCount = releasedCount;
-      }
+      const isDrained = deliveries.length === 0 && waitMs >= ARRIVAL_TIMEOUT_MS;
+      this.#drainedCount = isDrained
+        ? releasedCount
+        : Math.min(this.#drainedCount + deliveries.length, this.#feeder.releasedCount);
       if (!this.#restrictsKeys) this.#feeder.arrived(deliveries.length);
       if (this.#isFair) {
         this.#mover.requeuedCount = Math.max(0, this.#mover.requeuedCount - deliveries.length);

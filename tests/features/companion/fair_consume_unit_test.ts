@@ -66,3 +66,23 @@ test("consume({ waitMs: 0 }) returns without waiting if it has released nothing"
     // The budget covers a few store calls of 2 ms. A wait for released messages takes a second.
     assert.ok(tookMs < 100, `consume() took ${tookMs} ms`);
   }));
+
+test("consume({ waitMs: 0 }) returns after the backlog although new messages trickle in", () =>
+  withFleet(async (fleet) => {
+    const trickleCount = 100;
+    const trickle = async (): Promise<void> => {
+      for (let index = 0; index < trickleCount; index++) {
+        // The gap is shorter than the second for which the worker awaits a released message.
+        await fleet.clock.sleep(300);
+        await fleet.publish(1, () => ({ key: "newcomer", ms: 5 }));
+      }
+    };
+    await fleet.publish(MESSAGE_COUNT, (index) => ({ key: `customer-${index % 5}`, ms: 50 }));
+    const { bq, work } = fleet.member({ concurrency: { max: 10, key, fair: true } });
+    const consumed = bq.handle(URN, work).consume({ waitMs: 0 });
+    await advanceUntilSettled(Promise.all([consumed, trickle()]), fleet.clock);
+
+    const newCount = fleet.runs.filter((run) => run.key === "newcomer").length;
+    assert.equal(fleet.runs.length - newCount, MESSAGE_COUNT);
+    assert.ok(newCount < trickleCount / 2, `consume() stayed for ${newCount} new messages`);
+  }));

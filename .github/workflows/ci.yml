@@ -123,7 +123,8 @@ jobs:
           persist-credentials: false
       - uses: denoland/setup-deno@v2
         with:
-          deno-version: v2.9.x
+          # The version of package-lock.json, with which the checks have packed and published.
+          deno-version: v2.9.9
       - name: The versions and the pages are ready for this tag
         run: deno task release --check "$GITHUB_REF_NAME"
       # The core first, because the brokers depend on it. A version that JSR has already is skipped.

@@ -189,6 +189,15 @@ test("every npm script runs the deno task of the same name", () => {
   }
 });
 
+// Each release of Deno fetches its own version of the `jsr` package to pack and to publish.
+test("the install page packs, and the workflow publishes, with the Deno of the lock file", () => {
+  const { version } = JSON.parse(read("package-lock.json")).packages["node_modules/deno"];
+  const packs = /npx -y deno@(\S+) task pack/.exec(read("docs/getting-started/install.md"))?.[1];
+  const [, publishJob] = read(".github/workflows/ci.yml").split("\n  publish:\n");
+  const publishes = /deno-version: v(\S+)/.exec(publishJob!)?.[1];
+  assert.deepEqual({ packs, publishes }, { packs: version, publishes: version });
+});
+
 test("every file that a task names exists", () => {
   for (const [name, command] of Object.entries(denoJson.tasks ?? {})) {
     for (const [path] of command.matchAll(/\b[\w/-]+\.(ts|json)\b/g)) {

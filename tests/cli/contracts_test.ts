@@ -16,7 +16,7 @@ import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
 import { Parser } from "@asyncapi/parser";
 import { type JsonSchema, validateSchema } from "@bq/core/schema";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { breakingChanges, type Side } from "../../cli/contracts/compare.ts";
 import { test } from "../fixtures/harness.ts";
 import { assertExitCode, folderWith, type Ran, runBq, valuesIn } from "./command.ts";
@@ -283,7 +283,7 @@ for (const { what, before, after, expected } of CHANGES) {
   });
 }
 
-test("for random schemas, rejecting a valid value breaks producers, and allowing a new one breaks consumers", () => {
+test("for random schemas, rejecting a valid value breaks producers, and allowing a new one breaks consumers", async () => {
   const leaf = fc.record({
     type: fc.constantFrom("string", "integer", "number"),
     enum: fc.subarray([0, 2, "", "ab"]),
@@ -302,7 +302,7 @@ test("for random schemas, rejecting a valid value breaks producers, and allowing
     values.some((value) =>
       validateSchema(from, value) === null && validateSchema(to, value) !== null
     );
-  fc.assert(
+  await fc.assert(
     fc.property(schema, schema, (before, after) => {
       const sides = breakingChanges(before, after).flatMap(({ breaks }) => breaks);
       if (narrows(before, after)) {

@@ -12,7 +12,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { MAX_ATTEMPTS } from "../../core/attempts.ts";
 import { NonRetriableError, RetryAfterError, UnknownUrnError } from "../../core/errors.ts";
@@ -85,10 +85,10 @@ const inputs: fc.Arbitrary<Input> = fc.record({
   return { outcome, delivery, options };
 });
 
-function assertForAllInputs(
+async function assertForAllInputs(
   check: (input: Input, broker: string, policy: SettlementPolicy) => void,
-): void {
-  fc.assert(
+): Promise<void> {
+  await fc.assert(
     fc.property(inputs, (input) => {
       for (const [broker, policy] of Object.entries(POLICIES)) check(input, broker, policy);
     }),
@@ -103,8 +103,8 @@ function isDeadLetteringOn(options: DecideOptions): boolean {
     options.onUnknownUrn === "dead_letter";
 }
 
-test("decide() returns equal decisions for the same input, and does not modify the body", () => {
-  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
+test("decide() returns equal decisions for the same input, and does not modify the body", async () => {
+  await assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     const before = delivery.body.slice();
     const first = decide(outcome, delivery, policy, options);
     assert.deepEqual(decide(outcome, delivery, policy, options), first, broker);
@@ -112,8 +112,8 @@ test("decide() returns equal decisions for the same input, and does not modify t
   });
 });
 
-test("decide() keeps every wait finite and every local delay within retry.maxLocalDelayMs, unless a write failed", () => {
-  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
+test("decide() keeps every wait finite and every local delay within retry.maxLocalDelayMs, unless a write failed", async () => {
+  await assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     const { settlement, localDelayMs, requestedMs } = decide(outcome, delivery, policy, options);
     // The pause after a failed write comes from the policy, and may exceed `maxLocalDelayMs`.
     const isFailedWrite = outcome.kind === "writeFailed";
@@ -135,8 +135,8 @@ test("decide() keeps every wait finite and every local delay within retry.maxLoc
   });
 });
 
-test("decide() writes no dead letter if dead-lettering is off, except for poison on redis", () => {
-  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
+test("decide() writes no dead letter if dead-lettering is off, except for poison on redis", async () => {
+  await assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     const { settlement } = decide(outcome, delivery, policy, options);
     const isRedisPoison = broker.startsWith("redis") && outcome.kind === "poison";
     if (isRedisPoison) assert.equal(settlement.kind, "deadLetter", `${broker}: ${settlement.kind}`);
@@ -144,16 +144,16 @@ test("decide() writes no dead letter if dead-lettering is off, except for poison
   });
 });
 
-test("decide() never drops a failed message if dead-lettering is on", () => {
-  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
+test("decide() never drops a failed message if dead-lettering is on", async () => {
+  await assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     if (outcome.kind !== "failed") return;
     const { settlement } = decide(outcome, delivery, policy, options);
     if (isDeadLetteringOn(options)) assert.notEqual(settlement.kind, "ack", broker);
   });
 });
 
-test("decide() keeps a retry's count below maxAttempts, and a dead letter's count within MAX_ATTEMPTS", () => {
-  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
+test("decide() keeps a retry's count below maxAttempts, and a dead letter's count within MAX_ATTEMPTS", async () => {
+  await assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     const { settlement } = decide(outcome, delivery, policy, options);
     if (settlement.kind === "retry") {
       const report = `${broker}: the retry's count is ${settlement.attempts}`;
@@ -170,16 +170,16 @@ test("decide() keeps a retry's count below maxAttempts, and a dead letter's coun
   });
 });
 
-test("decide() treats an unset onUnknownUrn as 'fail'", () => {
-  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
+test("decide() treats an unset onUnknownUrn as 'fail'", async () => {
+  await assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     const unset = decide(outcome, delivery, policy, { ...options, onUnknownUrn: undefined });
     const fail = decide(outcome, delivery, policy, { ...options, onUnknownUrn: "fail" });
     assert.deepEqual(fail, unset, broker);
   });
 });
 
-test("decide() treats onUnknownUrn 'release' as 'fail' for every outcome but an unknown URN (G24, C152)", () => {
-  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
+test("decide() treats onUnknownUrn 'release' as 'fail' for every outcome but an unknown URN (G24, C152)", async () => {
+  await assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     if (outcome.kind === "unknown_urn") return;
     const release = decide(outcome, delivery, policy, { ...options, onUnknownUrn: "release" });
     const fail = decide(outcome, delivery, policy, { ...options, onUnknownUrn: "fail" });
@@ -187,8 +187,8 @@ test("decide() treats onUnknownUrn 'release' as 'fail' for every outcome but an 
   });
 });
 
-test("decide() ignores the attempt count and maxAttempts for a gated message (G24)", () => {
-  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
+test("decide() ignores the attempt count and maxAttempts for a gated message (G24)", async () => {
+  await assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     if (outcome.kind !== "gated") return;
     const firstDelivery = { ...delivery, reconciled: 0 };
     const decision = decide(outcome, delivery, policy, options);
@@ -203,8 +203,8 @@ test("decide() ignores the attempt count and maxAttempts for a gated message (G2
   });
 });
 
-test("decide() runs a retry in the worker exactly if the broker cannot retry, and never releases there (K25)", () => {
-  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
+test("decide() runs a retry in the worker exactly if the broker cannot retry, and never releases there (K25)", async () => {
+  await assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     const { settlement, isInPlace = false } = decide(outcome, delivery, policy, options);
     assert.equal(isInPlace, policy.retry === "impossible" && settlement.kind === "retry", broker);
     if (policy.retry === "possible") return;
@@ -213,8 +213,8 @@ test("decide() runs a retry in the worker exactly if the broker cannot retry, an
   });
 });
 
-test("the dead letter of a poison message contains the original body (C112, C113)", () => {
-  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
+test("the dead letter of a poison message contains the original body (C112, C113)", async () => {
+  await assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     if (outcome.kind !== "poison") return;
     const { settlement } = decide(outcome, delivery, policy, options);
     if (settlement.kind !== "deadLetter") return;

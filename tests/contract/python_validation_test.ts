@@ -10,7 +10,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { IS_SHORT_RUN, test } from "../fixtures/harness.ts";
 import { canonicalBodies } from "../core/documents.ts";
@@ -76,7 +76,7 @@ async function assertAgreement(
 
 /** Generates a corpus from `seed`, and compares the results in one batch. */
 async function assertAgreementOnCorpus(validator: PythonValidator, seed: number): Promise<void> {
-  const batch = fc.sample(bodies, { seed, numRuns: CORPUS_SIZE });
+  const batch = await fc.sample(bodies, { seed, numRuns: CORPUS_SIZE });
   const answers = await validator.validator(batch);
   const counts = { ok: 0, poison: 0 };
   const failing = batch.filter((body, index) => {
@@ -86,8 +86,8 @@ async function assertAgreementOnCorpus(validator: PythonValidator, seed: number)
   });
   if (failing.length > 0) {
     // Repeat the corpus one body at a time, so that fast-check can shrink the failing body.
-    const property = fc.asyncProperty(bodies, (body) => assertAgreement(validator, [body]));
-    await fc.assert(property, { seed, numRuns: CORPUS_SIZE, includeErrorInReport: true });
+    const property = fc.property(bodies, (body) => assertAgreement(validator, [body]));
+    await fc.assert(property, { seed, numRuns: CORPUS_SIZE });
     await assertAgreement(validator, failing);
   }
   // The comparison means little unless the corpus has plenty of both valid and poison bodies.

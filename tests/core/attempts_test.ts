@@ -11,7 +11,7 @@
 
 import assert from "node:assert/strict";
 import { inspect } from "node:util";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { bytes } from "../fixtures/bytes.ts";
 import { clampAttempts, type Counting, MAX_ATTEMPTS, reconcile } from "../../core/attempts.ts";
 import { serviceBusCounting } from "../../transports/azure-service-bus/message.ts";
@@ -163,9 +163,9 @@ test("reconcile() uses a count stored outside the body only if the body has no r
   assert.equal(reconcile(null, { beside: 2, floor: 5 }), 5);
 });
 
-test("reconcile() without a replacement returns the largest of the body's count, the floor and 0", () => {
+test("reconcile() without a replacement returns the largest of the body's count, the floor and 0", async () => {
   const count = fc.integer({ min: -5, max: 20 });
-  fc.assert(fc.property(count, count, (body, floor) => {
+  await fc.assert(fc.property(count, count, (body, floor) => {
     const result = reconcile(body, { floor });
     assert.ok(result >= body && result >= floor && result >= 0, `the result is ${result}`);
     assert.ok([body, floor, 0].includes(result), `the result is ${result}`);

@@ -8,7 +8,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { isBlank, trimAscii } from "../../core/blank.ts";
 import { test } from "../fixtures/harness.ts";
 
@@ -40,9 +40,9 @@ test("trimAscii() removes blanks from both ends, and no other characters", () =>
   for (const other of NON_BLANKS) assert.equal(trimAscii(` ${other} `), other);
 });
 
-test("trimAscii() is idempotent, and returns an empty string exactly when isBlank() is true", () => {
+test("trimAscii() is idempotent, and returns an empty string exactly when isBlank() is true", async () => {
   const text = fc.string({ unit: fc.constantFrom(...BLANKS, ...NON_BLANKS, "a") });
-  fc.assert(fc.property(text, (value) => {
+  await fc.assert(fc.property(text, (value) => {
     const trimmed = trimAscii(value);
     assert.equal(trimAscii(trimmed), trimmed);
     assert.equal(isBlank(value), trimmed === "");

@@ -9,7 +9,7 @@
 
 import assert from "node:assert/strict";
 import { inspect } from "node:util";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { EnvelopeCodec } from "../../core/codec.ts";
 import { annotate, deadLetterBlock } from "../../core/dead_letter.ts";
 import { test } from "../fixtures/harness.ts";
@@ -214,8 +214,8 @@ test("deadLetterBlock() replaces a lone surrogate, clamps attempts and keeps the
   assert.equal(blockOf(null, -1).attempts, 0);
 });
 
-test("deadLetterBlock() accepts any thrown value, and has null error fields only for null", () => {
-  fc.assert(fc.property(fc.anything(), (thrown) => {
+test("deadLetterBlock() accepts any thrown value, and has null error fields only for null", async () => {
+  await fc.assert(fc.property(fc.anything(), (thrown) => {
     const { error, exception } = blockOf(thrown);
     assert.equal(error === null, thrown === null);
     assert.equal(exception === null, thrown === null);

@@ -8,7 +8,7 @@
  * @module
  */
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 
 /** Returns one canonical body. `data` and `attempts` are inserted as text, without any check. */
 export function canonicalBodies(data = '{"id":7,"tags":[]}', attempts = "0"): string {

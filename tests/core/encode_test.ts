@@ -12,7 +12,7 @@
 
 import assert from "node:assert/strict";
 import { inspect } from "node:util";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { text } from "../fixtures/bytes.ts";
 import { EnvelopeCodec } from "../../core/codec.ts";
 import { EncodeMemo, encodeNew } from "../../core/encode.ts";
@@ -234,7 +234,7 @@ test("EnvelopeCodec.encodeBytes() returns the result of encode() as UTF-8", () =
   assert.equal(text(EnvelopeCodec.encodeBytes(envelope)), EnvelopeCodec.encode(envelope));
 });
 
-test("encodeNew() writes the bytes that make() and encode() write", () => {
+test("encodeNew() writes the bytes that make() and encode() write", async () => {
   const anyText = fc.string({ unit: "binary", minLength: 1 });
   // A JavaScript object lists integer keys, up to 2^32-2, before all other keys.
   const integerKey = fc.nat({ max: 4_294_967_294 }).map(String);
@@ -249,7 +249,7 @@ test("encodeNew() writes the bytes that make() and encode() write", () => {
     { nil: undefined },
   );
   const traceId = fc.option(anyText, { nil: undefined });
-  fc.assert(
+  await fc.assert(
     fc.property(anyText, anyText, data, meta, traceId, (name, queue, payload, extension, trace) => {
       const urn = `u${name}`;
       const options = { queue, traceId: trace, meta: extension };

@@ -11,7 +11,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { decodeBody, validateExactly, validateQuickly } from "../../core/reading.ts";
 import { frameOfText } from "../../core/routing_fields.ts";
 import { orUndefined } from "../../core/thrown.ts";
@@ -94,9 +94,9 @@ const foreignEnvelopes = fc.tuple(
   )
 );
 
-test("the fast path agrees with the exact path on envelopes of any shape", () => {
+test("the fast path agrees with the exact path on envelopes of any shape", async () => {
   let taken = 0;
-  fc.assert(
+  await fc.assert(
     fc.property(foreignEnvelopes, fc.boolean(), fc.boolean(), (text, bigint, wide) => {
       const tookFastPath = assertPathsAgree(text, { bigint, wide });
       if (tookFastPath) taken++;
@@ -129,10 +129,10 @@ const plainEnvelopes = fc.tuple(
   ], { minLength: isDeadLetter ? 6 : 5 })
 ).map((members) => `{${members}}`);
 
-test("the fast path recognizes plain envelopes, and agrees with the exact path after a random edit", () => {
+test("the fast path recognizes plain envelopes, and agrees with the exact path after a random edit", async () => {
   let taken = 0;
   const edit = fc.tuple(fc.nat(600), fc.nat(2), fc.constantFrom("", ...' ",{}\\0.-eé'));
-  fc.assert(
+  await fc.assert(
     fc.property(plainEnvelopes, edit, fc.boolean(), (whole, [at, removed, added], wide) => {
       const text = at > whole.length
         ? whole
@@ -163,8 +163,8 @@ test("the fast path parses only the data of a plain envelope", () => {
   assert.deepEqual(parsedTexts, ['{"n":1}']);
 });
 
-test("the fast path agrees with the exact path on misleading bodies", () => {
-  fc.assert(
+test("the fast path agrees with the exact path on misleading bodies", async () => {
+  await fc.assert(
     fc.property(documents, fc.boolean(), fc.boolean(), (text, bigint, wide) => {
       if (text.isWellFormed()) assertPathsAgree(text, { bigint, wide });
     }),

@@ -9,7 +9,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { poisonBlock, poisonRecord } from "../../core/poison.ts";
 import { countFaultOf } from "../../core/body_count.ts";
 import { DEFAULT_LIMITS, findExceededLimit, hasTooManyValues } from "../../core/limits.ts";
@@ -36,8 +36,8 @@ const depthOf = (value: unknown): number =>
     ? 1 + Math.max(0, ...childrenOf(value).map(depthOf))
     : 0;
 
-test("findExceededLimit() accepts a body exactly at the limits, and names a limit exceeded by one", () => {
-  fc.assert(
+test("findExceededLimit() accepts a body exactly at the limits, and names a limit exceeded by one", async () => {
+  await fc.assert(
     fc.property(jsonObjects, fc.nat(2), (data, indent) => {
       const value = { data };
       const body = encodeUtf8(JSON.stringify(value, null, indent));
@@ -57,14 +57,14 @@ test("findExceededLimit() accepts a body exactly at the limits, and names a limi
   );
 });
 
-test("the pieces of a body are all valid JSON if and only if the body is", () => {
+test("the pieces of a body are all valid JSON if and only if the body is", async () => {
   const isJson = (text: string): boolean =>
     orUndefined(() => JSON.parse(text)) !== undefined && !hasLoneSurrogateEscape(text);
   const escapeNonAscii = (text: string): string =>
     text.replace(/[^\0-~]/g, (unit) => `\\u${unit.charCodeAt(0).toString(16)}`);
   const damages = fc.tuple(fc.nat(), fc.nat(1), fc.constantFrom("", ...',:"[]{}0\\'));
   const pieceSizes = fc.integer({ min: 1, max: 9 });
-  fc.assert(
+  await fc.assert(
     fc.property(jsonObjects, fc.boolean(), damages, pieceSizes, (value, asAscii, damage, size) => {
       const text = asAscii ? escapeNonAscii(JSON.stringify(value)) : JSON.stringify(value, null, 1);
       assert.ok(everyPiece(encodeUtf8(text), isJson, size), text);

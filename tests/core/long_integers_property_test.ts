@@ -8,7 +8,7 @@
  * @portable short
  */
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import assert from "node:assert/strict";
 import { toJson } from "../../core/json.ts";
 import { parseExactly } from "../../core/numbers.ts";
@@ -95,8 +95,8 @@ const { payloads } = fc.letrec<{ value: unknown; payloads: object }>((tie) => ({
     .map(Object.fromEntries),
 }));
 
-test("parseExactly() returns what a reviver would, and fails with the same error", () => {
-  fc.assert(
+test("parseExactly() returns what a reviver would, and fails with the same error", async () => {
+  await fc.assert(
     fc.property(fc.oneof(json, damagedJson, documents), fc.boolean(), assertParsesAsReference),
     SEEDED,
   );
@@ -108,8 +108,8 @@ test("parseExactly() does not repair a malformed long number", () => {
   }
 });
 
-test("toJson() writes what a replacer would, and leaves the data unchanged", () => {
-  fc.assert(
+test("toJson() writes what a replacer would, and leaves the data unchanged", async () => {
+  await fc.assert(
     fc.property(payloads, (data) => {
       const before = fc.stringify(data);
       assert.equal(toJson(data, "/data"), writeWithReplacer(data));
@@ -130,9 +130,9 @@ test("a bigint does not hide a value that JSON would lose, and such data is not 
   assert.throws(() => toJson({ id: 10n ** 400n }, "/data"), /beyond the range of a double/);
 });
 
-test("a copy from copyAsParsed() has the same JSON, and equals what is parsed from it", () => {
+test("a copy from copyAsParsed() has the same JSON, and equals what is parsed from it", async () => {
   let copyCount = 0;
-  fc.assert(
+  await fc.assert(
     fc.property(payloads, (data) => {
       const copy = copyAsParsed(data);
       if (copy === undefined) return;

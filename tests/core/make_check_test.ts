@@ -9,7 +9,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { toJson } from "../../core/json.ts";
 import { EnvelopeCodec } from "../../core/mod.ts";
 import { test } from "../fixtures/harness.ts";
@@ -24,7 +24,7 @@ function errorTextOf(work: () => unknown): string | undefined {
   }
 }
 
-test("make() refuses the same data as toJson(), with the same error message", () => {
+test("make() refuses the same data as toJson(), with the same error message", async () => {
   const cycle: unknown[] = [];
   cycle.push(cycle, cycle);
   const edgeCases = fc.constantFrom<unknown>(
@@ -48,7 +48,7 @@ test("make() refuses the same data as toJson(), with the same error message", ()
     withNullPrototype: true,
     withTypedArray: true,
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.oneof(edgeCases, anyValue, fc.jsonValue()), (value) => {
       for (const data of [{ value }, { list: [value] }]) {
         assert.equal(

@@ -11,7 +11,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { bytes, strictText } from "../fixtures/bytes.ts";
 import { poisonBlock, poisonRecord } from "../../core/poison.ts";
 import { test } from "../fixtures/harness.ts";
@@ -151,12 +151,12 @@ test("poisonRecord() stores a body that is not UTF-8 as padded base64", () => {
   }
 });
 
-test("poisonRecord() preserves any body, and ends with exactly one dead_letter field", () => {
+test("poisonRecord() preserves any body, and ends with exactly one dead_letter field", async () => {
   const bodies = fc.oneof(
     fc.uint8Array({ maxLength: 40 }),
     documents.map((json) => bytes(json)),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(bodies, (body) => {
       const record = recordOf(body);
       const { members = [] } = parseJson(record);

@@ -9,7 +9,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { type EnvelopeReading, readEnvelope, type Validation } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
@@ -82,8 +82,8 @@ function assertReadCorrectly(text: string): void {
   assert.deepEqual(routingFieldsOf(fromBytes), routingFieldsOf(reading), text);
 }
 
-test("readEnvelope() is consistent and matches the reference reader on misleading bodies", () => {
-  fc.assert(fc.property(documents, assertReadCorrectly), { numRuns: 4000 });
+test("readEnvelope() is consistent and matches the reference reader on misleading bodies", async () => {
+  await fc.assert(fc.property(documents, assertReadCorrectly), { numRuns: 4000 });
 });
 
 test("readEnvelope() is consistent and matches the reference reader on every prefix of a body", () => {
@@ -113,7 +113,7 @@ test("readEnvelope() is consistent and matches the reference reader after any bi
   }
 });
 
-test("readEnvelope() never throws, whatever the bytes", () => {
+test("readEnvelope() never throws, whatever the bytes", async () => {
   const anyBytes = fc.oneof(
     fc.uint8Array({ maxLength: 64 }),
     fc.tuple(fc.uint8Array({ maxLength: 8 }), documents, fc.uint8Array({ maxLength: 8 })).map(
@@ -121,7 +121,7 @@ test("readEnvelope() never throws, whatever the bytes", () => {
     ),
     fc.string({ unit: "binary" }),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(anyBytes, fc.boolean(), (body, bigint) => {
       const reading = readEnvelope(body, { bigint });
       assert.equal(typeof reading.urn, "string");

@@ -9,7 +9,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { bytes, text } from "../fixtures/bytes.ts";
 import type { DeadLetter } from "../../core/envelope.ts";
 import { readEnvelope } from "../../core/reading.ts";
@@ -90,8 +90,8 @@ const edits: fc.Arbitrary<Edit> = fc.record({
   deadLetter: fc.constantFrom(null, BLOCK),
 }, { requiredKeys: [] });
 
-test("reemit() applies the edit, removes forbidden fields and preserves the text of all other values", () => {
-  fc.assert(
+test("reemit() applies the edit, removes forbidden fields and preserves the text of all other values", async () => {
+  await fc.assert(
     fc.property(documents, edits, (json, edit) => {
       const reference = referenceRead(json);
       if (reference === null) {
@@ -118,8 +118,8 @@ const jsonObjects = fc.dictionary(
   fc.jsonValue({ stringUnit: "grapheme" }),
 );
 
-test("reemit() preserves any JSON in data or in an unknown field, byte for byte", () => {
-  fc.assert(
+test("reemit() preserves any JSON in data or in an unknown field, byte for byte", async () => {
+  await fc.assert(
     fc.property(jsonObjects, fc.nat({ max: 1_000_000 }), (data, attempts) => {
       const payload = JSON.stringify(data);
       const before = bytes(canonicalBodies(payload, "0"));
@@ -132,8 +132,8 @@ test("reemit() preserves any JSON in data or in an unknown field, byte for byte"
   );
 });
 
-test("reemit() with an unchanged count returns a compact body byte for byte", () => {
-  fc.assert(
+test("reemit() with an unchanged count returns a compact body byte for byte", async () => {
+  await fc.assert(
     fc.property(acceptedBodies, ({ body, attempts }) => {
       assert.equal(readEnvelope(body).validate().status, "ok");
       assert.equal(reemitText(body, { attempts }), body);

@@ -19,7 +19,7 @@ import { planEdit } from "@bq/core/operations";
 import { InMemoryOutboxStore, Outbox, OutboxRelay } from "@bq/core/outbox";
 import { mapProvider, schema } from "@bq/core/schema";
 import { type FakeClock, fakeClock } from "@bq/core/testing";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { z } from "zod";
@@ -213,7 +213,7 @@ const ROUTES: Record<
 for (const [name, route] of Object.entries(ROUTES)) {
   test(`${name} delivers any value unchanged, or refuses it if it is lossy`, () =>
     fc.assert(
-      fc.asyncProperty(anyValue, async (value) => {
+      fc.property(anyValue, async (value) => {
         const clock = fakeClock();
         const options = { queue: "values", companion: true, clock, onEvent() {} } as const;
         const bq = new BabelQueue(memory(), options);

@@ -11,7 +11,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { bytes, text } from "../fixtures/bytes.ts";
 import {
   AesGcmCipher,
@@ -118,7 +118,7 @@ test("unprotect() leaves a marked value unchanged if it is not a string", async 
 test("unprotect() restores any JSON value that protect() has encrypted", async () => {
   const schema = { properties: { secret: MARK } };
   await fc.assert(
-    fc.asyncProperty(fc.jsonValue(), async (secret) => {
+    fc.property(fc.jsonValue(), async (secret) => {
       const data = JSON.parse(JSON.stringify({ secret }));
       const before = structuredClone(data);
       await protect(data, schema, cipher);

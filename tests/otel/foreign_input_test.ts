@@ -11,7 +11,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { context, SpanStatusCode, trace } from "@opentelemetry/api";
 import {
   AlwaysOffSampler,
@@ -62,9 +62,9 @@ test("a tracestate's set() moves a member to the front, and unset() removes a me
   assert.equal(parseTracestate("a=1,b=2,c=3")!.set("b", "4").unset("c").serialize(), "b=4,a=1");
 });
 
-test("parseTracestate() keeps only printable ASCII from random input", () => {
+test("parseTracestate() keeps only printable ASCII from random input", async () => {
   const text = fc.string({ unit: fc.constantFrom("a", "b=", "=", ",", " ", "\n", "\0", "€", "é") });
-  fc.assert(fc.property(text, (state) => /^[ -~]*$/.test(sanitizeTracestate(state) ?? "")), {
+  await fc.assert(fc.property(text, (state) => /^[ -~]*$/.test(sanitizeTracestate(state) ?? "")), {
     seed: 20_263,
   });
 });

@@ -9,7 +9,7 @@
  * @module
  */
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { bytes } from "../../fixtures/bytes.ts";
 import { acceptedBodies, canonicalBodies, documents } from "../../core/documents.ts";
 

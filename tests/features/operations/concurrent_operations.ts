@@ -14,7 +14,7 @@ import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import * as operations from "@bq/core/operations";
 import type { TransportHarness } from "@bq/core/testing";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { bytes } from "../../fixtures/bytes.ts";
 import { eventually, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 import { deadLetterBody, idsOn, publishBodies, URN } from "./records.ts";
@@ -79,11 +79,14 @@ export function testBesideOthers(
     }, { ignore, timeoutMs: 300_000 });
 
   for (let seed = 1; seed <= (IS_SHORT_RUN ? 3 : rounds); seed++) {
-    const [round] = fc.sample(ROUND, { seed, numRuns: 1, unbiased: true });
-    const kinds = `${round![0].kind} and ${round![1].kind}`;
     testWithClients(
-      `concurrent ${kinds} lose nothing, and report success only if complete (seed ${seed})`,
-      (createClient, queue) => assertRoundIsSafe(createClient, queue, messages, round!),
+      `two concurrent commands lose nothing, and report success only if complete (seed ${seed})`,
+      async (createClient, queue) => {
+        const [round] = await fc.sample(fc.noBias(ROUND), { seed, numRuns: 1 });
+        await assertRoundIsSafe(createClient, queue, messages, round!).catch((cause) => {
+          throw new Error(`${round![0].kind} and ${round![1].kind} are not safe`, { cause });
+        });
+      },
     );
   }
   testWithClients(

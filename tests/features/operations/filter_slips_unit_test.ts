@@ -11,7 +11,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { withoutFrames as cliWithoutFrames } from "../../../cli/text/frames.ts";
 import { DEFAULT_LIMITS } from "../../../core/limits.ts";
 import { describeCauses, formatStackFrames } from "../../../core/thrown.ts";
@@ -174,7 +174,7 @@ test("over real stack traces, a term and its negation never both match", async (
     fc.tuple(value, value).map((values) => `error:${values}`),
     value.map((text) => text.startsWith('"') ? text : `"${text}"`),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(term, (where) => {
       const termAndNegation = [compileFilter(where, 0), compileFilter(`-${where}`, 0)];
       return !letters.some((letter) =>

@@ -11,7 +11,7 @@
 
 import assert from "node:assert/strict";
 import { FilterError, parseFilter } from "@bq/core/operations";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { quoteIfNeeded } from "../../../features/operations/filter/fields.ts";
 import { compileFilter } from "../../../features/operations/filter/match.ts";
 import { ParsedMessage } from "../../../features/operations/model/message.ts";
@@ -180,7 +180,7 @@ for (const { where, marked, message } of INVALID_FILTERS) {
   });
 }
 
-test("any text either runs as a filter, or throws a printable FilterError that points into it", () => {
+test("any text either runs as a filter, or throws a printable FilterError that points into it", async () => {
   const pieces = fc.constantFrom(
     ..."urn data header age attempts ref error state __proto__ 1h 7 1e999 \\u00 \ud800".split(" "),
     ...":=~<>!-.,*\"'\\ \n“”",
@@ -190,7 +190,7 @@ test("any text either runs as a filter, or throws a printable FilterError that p
     fc.array(pieces).map((all) => all.join("")),
     fc.string({ unit: "binary" }),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(texts, (text) => {
       try {
         selectNames(text);
@@ -210,9 +210,9 @@ test("any text either runs as a filter, or throws a printable FilterError that p
   assert.ok(validCount > 300 && validCount < 2_700, `${validCount} texts are valid filters`);
 });
 
-test("quoteIfNeeded() round-trips a value, and emits no single quote or control character", () => {
+test("quoteIfNeeded() round-trips a value, and emits no single quote or control character", async () => {
   const units = fc.constantFrom(..."a\"'\\u0 ,*\n\x1b\u202e“\udc00😀");
-  fc.assert(
+  await fc.assert(
     fc.property(fc.string({ unit: units }), (value) => {
       assert.deepEqual(parseFilter(`cause=${quoteIfNeeded(value)}`).terms[0]!.values, [value]);
       assert.doesNotMatch(quoteIfNeeded(value), /['\p{Cc}]/u);

@@ -18,7 +18,7 @@ import type { JsonObject } from "@bq/core/codec";
 import * as operations from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
 import { fakeClock } from "@bq/core/testing";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { exactNumber } from "../../../core/exact_numbers.ts";
 import { withData } from "../../../features/operations/changing/edit_data.ts";
 import { text } from "../../fixtures/bytes.ts";
@@ -244,9 +244,9 @@ test("withData() adds data to an envelope that has none", () => {
   assert.equal(text(withData('{"job":"u"}', { a: 1 })), '{"job":"u","data":{"a":1}}');
 });
 
-test("withData() preserves the text of any unchanged data, and writes any new data", () => {
+test("withData() preserves the text of any unchanged data, and writes any new data", async () => {
   const objects = fc.dictionary(fc.constantFrom("a", "b", '"'), fc.jsonValue({ maxDepth: 3 }));
-  fc.assert(
+  await fc.assert(
     fc.property(objects, objects, (before, after) => {
       const old = JSON.stringify(before, null, 1);
       assert.equal(editData(old, before), old);

@@ -7,7 +7,7 @@
  * @portable short
  */
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "../../../mod.ts";
 import { mapProvider, schema, validateSchema } from "../../../features/schema/mod.ts";
@@ -121,9 +121,9 @@ const { pairs } = fc.letrec<{ pairs: Pair }>((tie) => ({
   ),
 }));
 
-test("validateSchema() reports the first violation that a plain validator finds", () => {
+test("validateSchema() reports the first violation that a plain validator finds", async () => {
   const reasons = new Set<string | undefined>();
-  fc.assert(
+  await fc.assert(
     fc.property(pairs, fc.constantFrom("", "order"), ([rules, value], path) => {
       const expected = violationsOf(rules, value, path).next().value;
       assert.equal(validateSchema(rules, value, path), expected ?? null);

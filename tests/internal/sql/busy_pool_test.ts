@@ -14,7 +14,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { absentSql, brokerOfFile, startSql } from "../../fixtures/brokers/mod.ts";
 import { IS_BUN } from "../../fixtures/bun_clients.ts";
 import { environment, eventually, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
@@ -81,7 +81,7 @@ class Trial {
   async run(): Promise<void> {
     await this.#pool.observer.execute("CREATE TABLE users AS SELECT 1 AS id");
     await this.#pool.observer.execute("CREATE TABLE orders (n int)");
-    for (const round of fc.sample(ROUND, { seed: SEED, numRuns: ROUNDS, unbiased: true })) {
+    for (const round of await fc.sample(fc.noBias(ROUND), { seed: SEED, numRuns: ROUNDS })) {
       await this.#connectAll();
       await this.#runRound(round);
       // A later cut could hide an open transaction, so each round is checked.

@@ -12,7 +12,7 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { namePart, plainName, readBrokerUrl, readSwitch, slipOf } from "@bq/core/transport";
 import { readKey } from "../../../internal/util/key_text.ts";
 import { readJsonFile, readTextFile } from "../../../internal/util/text_file.ts";
@@ -31,9 +31,9 @@ const slipAdder = fc.tuple(blank, quotes, blank, blank).map(
     `${before}${open}${text}${inside}${close}${after}`,
 );
 
-test("plainName() accepts a clean name, and refuses a name with a slip", () => {
+test("plainName() accepts a clean name, and refuses a name with a slip", async () => {
   const name = fc.stringMatching(/^[a-zä密{][\w .:'"/-]{0,12}[\w:}é]$/);
-  fc.assert(
+  await fc.assert(
     fc.property(name, slipAdder, (clean, addSlips) => {
       plainName("queue", clean);
       if (addSlips(clean) === clean) return;
@@ -73,13 +73,13 @@ for (const { what, text, slip } of SLIP_DESCRIPTIONS) {
 
 const readUrl = (url: string) => readBrokerUrl(url, { form: "bq://host", schemes: ["bq"] });
 
-test("readBrokerUrl() ignores whitespace and a pair of quotes around a URL", () => {
+test("readBrokerUrl() ignores whitespace and a pair of quotes around a URL", async () => {
   const url = fc.tuple(
     fc.constantFrom("", "u:p@", "u:%22p%0A@", "u:a b@"),
     fc.constantFrom("h", "h:7", "[::1]:7"),
     fc.constantFrom("", "/", "/0", "/a b", "/0?prefix=shop:", "?a=%20"),
   ).map((parts) => `bq://${parts.join("")}`);
-  fc.assert(
+  await fc.assert(
     fc.property(
       url,
       slipAdder,
@@ -100,7 +100,7 @@ test("readBrokerUrl() refuses an unmatched quote, without showing the URL", () =
   });
 });
 
-test("readKey() returns the same bytes for base64, base64url and hex, with or without slips", () => {
+test("readKey() returns the same bytes for base64, base64url and hex, with or without slips", async () => {
   const spellings = (key: Buffer): string[] => [
     key.toString("base64"),
     key.toString("base64").replaceAll("=", ""),
@@ -110,7 +110,7 @@ test("readKey() returns the same bytes for base64, base64url and hex, with or wi
     `hex:${key.toString("hex")}`,
     `hex:${key.toString("hex").toUpperCase()}`,
   ];
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.uint8Array({ minLength: 1, maxLength: 99, size: "max" }),
       slipAdder,
@@ -153,9 +153,9 @@ for (const { words, expected } of SWITCHES) {
   }
 }
 
-test("readJsonFile() reads UTF-8 with any line ending and an optional BOM", () => {
+test("readJsonFile() reads UTF-8 with any line ending and an optional BOM", async () => {
   const fileStyle = fc.tuple(fc.constantFrom("", "\ufeff"), fc.constantFrom("\n", "\r\n", "\r"));
-  fc.assert(
+  await fc.assert(
     fc.property(fc.jsonValue({ stringUnit: "grapheme" }), fileStyle, (value, [bom, lineEnd]) => {
       const text = JSON.stringify(value, null, 2);
       const bytes = Buffer.from(bom + text.replaceAll("\n", lineEnd));
@@ -199,8 +199,8 @@ for (const { text, cause } of INVALID_JSON) {
   });
 }
 
-test("readJsonFile() reports the line of a trailing comma after any JSON value", () => {
-  fc.assert(
+test("readJsonFile() reports the line of a trailing comma after any JSON value", async () => {
+  await fc.assert(
     fc.property(fc.array(fc.jsonValue(), { minLength: 1 }), (list) => {
       // Drop the line with the closing bracket, so that a comma can go before it.
       const lines = JSON.stringify(list, null, 1).split("\n").slice(0, -1);

@@ -13,7 +13,7 @@
 import assert from "node:assert/strict";
 import { EnvelopeCodec, readEnvelope } from "@bq/core/codec";
 import { reemit } from "../../../core/splice.ts";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import { canonicalBodies, documents } from "../../core/documents.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -111,6 +111,6 @@ for (const strict of [false, true]) {
       });
     };
     const batches = fc.array(anyBody, { minLength: 30, maxLength: 30 });
-    await fc.assert(fc.asyncProperty(batches, assertHandledOrDeadLettered), { numRuns: 20 });
+    await fc.assert(fc.property(batches, assertHandledOrDeadLettered), { numRuns: 20 });
   });
 }

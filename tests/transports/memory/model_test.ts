@@ -11,7 +11,7 @@
 
 import assert from "node:assert/strict";
 import { settleOne } from "../../../features/testing/settle_one.ts";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { memory } from "@bq/core";
 import type { Clock, Delivery, Subscription } from "@bq/core/transport";
 import { bodyText, bytes } from "../../fixtures/bytes.ts";
@@ -102,7 +102,7 @@ class ModelQueue {
 
 test("memory: any sequence of publishes, receives, settlements and waits matches the model queue", async () => {
   await fc.assert(
-    fc.asyncProperty(fc.array(arbitraryStep, { maxLength: 60 }), async (steps) => {
+    fc.property(fc.array(arbitraryStep, { maxLength: 60 }), async (steps) => {
       const model = new ModelQueue();
       const clock: Clock = {
         now: () => model.nowMs,
@@ -186,8 +186,8 @@ async function assertSettlesLikeModel(
   else model.append(message, delayMs);
 }
 
-test("Fifo returns items in the order they were pushed, at any length", () => {
-  fc.assert(
+test("Fifo returns items in the order they were pushed, at any length", async () => {
+  await fc.assert(
     fc.property(fc.array(fc.integer({ min: 1, max: 3_000 }), { maxLength: 12 }), (runLengths) => {
       const fifo = new Fifo<number>();
       let pushed = 0;
@@ -212,9 +212,9 @@ test("Fifo returns items in the order they were pushed, at any length", () => {
   );
 });
 
-test("Heap pops the smallest item first, whichever items were removed before", () => {
+test("Heap pops the smallest item first, whichever items were removed before", async () => {
   const ranks = fc.array(fc.integer({ min: 0, max: 20 }), { maxLength: 80 });
-  fc.assert(
+  await fc.assert(
     fc.property(ranks, fc.array(fc.nat(79), { maxLength: 40 }), (all, removed) => {
       const heap = new Heap<{ rank: number; order: number; heapIndex: number }>();
       const items = all.map((rank, order) => ({ rank, order, heapIndex: -1 }));

@@ -7,7 +7,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
 import { scenarioTest, TIMEOUT_MS } from "../../fixtures/chaos/fixture.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
@@ -49,8 +49,8 @@ test(
   "SQS: each of 10,000 messages gets exactly its planned attempts while handlers and requests fail",
   async () => {
     // How often the handler fails for each message. The third failure dead-letters the message.
-    const failures = fc.sample(fc.noBias(fc.nat(39)), { seed: 17, numRuns: 10_000 })
-      .map((draw) => [3, 2, 1, 1, 1][draw] ?? 0);
+    const draws = await fc.sample(fc.noBias(fc.nat(39)), { seed: 17, numRuns: 10_000 });
+    const failures = draws.map((draw) => [3, 2, 1, 1, 1][draw] ?? 0);
     // The attempt numbers that the handler has seen for each message.
     const ledger: number[][] = failures.map(() => []);
     await withFaultProxy(broker().url, async (fixture, proxy) => {

@@ -12,7 +12,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import rhea from "rhea";
 import type { Delivery } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
@@ -57,9 +57,9 @@ const anyPlainMessage: fc.Arbitrary<PlainMessage> = fc.record({
   requiredKeys: ["durable", "subject", "message_annotations", "application_properties"],
 });
 
-test("the bytes from tryEncode() decode to the same message as the bytes from rhea", () => {
+test("the bytes from tryEncode() decode to the same message as the bytes from rhea", async () => {
   let encodedCount = 0;
-  fc.assert(
+  await fc.assert(
     fc.property(anyPlainMessage, anyText, (message, body) => {
       const ours = tryEncode(message, bytes(body));
       if (ours === undefined) return;
@@ -223,9 +223,9 @@ function withoutWarnings(work: () => void): void {
   }
 }
 
-test("a generated message gives the same delivery with skim() as with rhea", () => {
+test("a generated message gives the same delivery with skim() as with rhea", async () => {
   let skimmedCount = 0;
-  fc.assert(
+  await fc.assert(
     fc.property(anyMessage, (message) => {
       const bytes = rheaEncode(message);
       if (skim(bytes) !== undefined) skimmedCount++;

@@ -11,7 +11,7 @@
  */
 
 import assert from "node:assert/strict";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { Buffer } from "node:buffer";
 import {
   type Assign,
@@ -51,14 +51,14 @@ test("roundRobin() alternates between the members across all topics", () => {
   });
 });
 
-test("every assignor gives each partition of a subscribed topic to exactly one of its subscribers", () => {
+test("every assignor gives each partition of a subscribed topic to exactly one of its subscribers", async () => {
   const topics = ["a", "b", "c", "gone"];
   const members = fc.uniqueArray(
     fc.record({ memberId: fc.uuid(), topics: fc.uniqueArray(fc.constantFrom(...topics)) }),
     { minLength: 1, maxLength: 6, selector: ({ memberId }) => memberId },
   );
   const sizes = fc.tuple(fc.nat(7), fc.nat(7), fc.nat(7));
-  fc.assert(fc.property(members, sizes, (group, [a, b, c]) => {
+  await fc.assert(fc.property(members, sizes, (group, [a, b, c]) => {
     const counts = new Map([["a", a], ["b", b], ["c", c]]);
     for (const [name, assign] of ASSIGNORS) {
       const assigned: string[] = [];

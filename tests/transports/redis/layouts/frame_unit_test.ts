@@ -93,13 +93,13 @@ test("frame() leaves a body bare if there is no usable header", () => {
   assert.deepEqual(frame(bytes("x"), undefined), bytes("x"));
 });
 
-test("unframe() reverses frame()", () => {
+test("unframe() reverses frame()", async () => {
   const nonEmptyText = fc.string({ unit: "grapheme", minLength: 1 });
   const anyHeaders = fc.dictionary(nonEmptyText, nonEmptyText, {
     minKeys: 1,
     noNullPrototype: true,
   });
-  fc.assert(fc.property(fc.string({ unit: "grapheme" }), anyHeaders, (body, headers) => {
+  await fc.assert(fc.property(fc.string({ unit: "grapheme" }), anyHeaders, (body, headers) => {
     const stored = frame(bytes(body), headers);
     assert.deepEqual(Object.keys(JSON.parse(text(stored))), ["__bq_frame", "headers", "body"]);
     const unframed = unframe(stored);
@@ -108,8 +108,8 @@ test("unframe() reverses frame()", () => {
   }));
 });
 
-test("unframe() returns arbitrary bytes unchanged", () => {
-  fc.assert(fc.property(fc.uint8Array(), (stored) => {
+test("unframe() returns arbitrary bytes unchanged", async () => {
+  await fc.assert(fc.property(fc.uint8Array(), (stored) => {
     assert.deepEqual(unframe(stored).body, stored);
   }));
 });

@@ -95,7 +95,7 @@ function modelTest(
     };
     await loadScripts();
     await fc.assert(
-      fc.asyncProperty(histories(hasThirdWorker, layout === "zset"), async (generated) => {
+      fc.property(histories(hasThirdWorker, layout === "zset"), async (generated) => {
         nextToken = 0;
         const history = canLimitMigration ? generated : { ...generated, migrationBatchSize: -1 };
         const options = {
@@ -120,7 +120,7 @@ function modelTest(
           await first.close();
         }
       }),
-      { numRuns: runs, interruptAfterTimeLimit: 240_000, markInterruptAsFailure: true },
+      { numRuns: runs, plugins: [fc.interruptAfterTimeLimit(240_000, { failOnInterrupt: true })] },
     );
   }, { ignore: skip, timeoutMs: 300_000 });
 }

@@ -43,8 +43,8 @@ const anyAttempts = fc.oneof(
   fc.integer({ min: 0, max: 999_999_999_999_998 }),
 );
 
-test("decrementAttempts() lowers attempts by one, and changes no other byte", () => {
-  fc.assert(fc.property(anyAttempts, (count) => {
+test("decrementAttempts() lowers attempts by one, and changes no other byte", async () => {
+  await fc.assert(fc.property(anyAttempts, (count) => {
     assert.equal(
       latinText(decrementAttempts(bytes(jobWithAttempts(count + 1)))),
       jobWithAttempts(count),
@@ -172,7 +172,7 @@ test(
       "return ok and 1 or 0";
     try {
       await fc.assert(
-        fc.asyncProperty(anyBody, async (value) => {
+        fc.property(anyBody, async (value) => {
           const isAcceptedByCjson = await server.call("EVAL", script, 0, bytes(value)) === 1;
           const { status } = readEnvelope(bytes(value), { wide: true }).validate();
           assert.equal(

@@ -291,13 +291,16 @@ function assertKeepsSharedLimits(
   const newSharedLimits = limits.filter((limit) =>
     isShared(limit) && !replacedLimits.some((replaced) => repeats(limit, replaced))
   );
-  const isExchanged = ({ name, key, cost }: RateLimitOptions): boolean =>
-    isForOneQueue && name === undefined &&
-    newSharedLimits.some((limit) => !limit.key === !key && !limit.cost === !cost);
-  const dropped = replacedLimits.find((replaced) =>
-    isShared(replaced) && !limits.some((limit) => repeats(limit, replaced)) &&
-    !isExchanged(replaced)
-  );
+  const dropped = replacedLimits.find((replaced) => {
+    if (!isShared(replaced) || limits.some((limit) => repeats(limit, replaced))) return false;
+    if (!isForOneQueue || replaced.name !== undefined) return true;
+    const index = newSharedLimits.findIndex(({ key, cost }) =>
+      !key === !replaced.key && !cost === !replaced.cost
+    );
+    // A new limit stands in for only one, so that a daily quota cannot vanish with a second's.
+    if (index >= 0) newSharedLimits.splice(index, 1);
+    return index < 0;
+  });
   if (dropped === undefined || limits.length === 0) return;
   throw new BabelQueueError(
     "invalid_option",

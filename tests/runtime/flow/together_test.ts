@@ -60,6 +60,7 @@ for (
   const { what, rateLimit } of [
     { what: "has a name", rateLimit: { ...QUOTA, name: "partner" } },
     { what: "is omitted from a list that repeats another", rateLimit: [QUOTA, HOURLY] },
+    { what: "is the second one to be replaced", rateLimit: [{ ...QUOTA, perMs: 1_000 }, QUOTA] },
   ]
 ) {
   test(`a queue's shared limit cannot replace a client's limit that ${what}`, async () => {

@@ -73,7 +73,10 @@ const CONTRACT_PROPERTIES: ReadonlySet<string> = new Set([
 /** The priority of a message that does not set one. */
 const DEFAULT_PRIORITY = 4;
 
-/** Both spellings of the replay header. A copy never inherits it, except through its headers. */
+/**
+ * Both spellings of the replay header. It is written under both, because the Python SDK reads only
+ * the one with hyphens. A copy never inherits it, except through its headers.
+ */
 const REPLAY_NAMES: ReadonlySet<string> = new Set([HEADER_REPLAY_BYPASS, REPLAY_PROPERTY]);
 
 /** The broker's own properties. A copy that kept `_AMQ_DUPL_ID` would be dropped as a duplicate. */
@@ -322,10 +325,9 @@ function toForeignProperties(
     if (CONTRACT_PROPERTIES.has(name)) continue;
     const isUnchanged = Object.hasOwn(plainValues, name) &&
       toHeaderValue(plainValues[name]) === value;
-    properties.set(
-      name === HEADER_REPLAY_BYPASS ? REPLAY_PROPERTY : name,
-      isUnchanged ? getOwn(typedValues, name) : value,
-    );
+    for (const property of REPLAY_NAMES.has(name) ? REPLAY_NAMES : [name]) {
+      properties.set(property, isUnchanged ? getOwn(typedValues, name) : value);
+    }
   }
   // Unlike assignment, `fromEntries` treats `__proto__` as an ordinary name.
   return Object.fromEntries(properties);

@@ -99,6 +99,7 @@ brokerTest(
     // `_AMQ_DUPL_ID` is gone, because the broker would drop the copy as a duplicate.
     assert.deepEqual({ ...copy.application_properties }, {
       ...USER_PROPERTIES,
+      "bq-replay-bypass": "1",
       bq_replay_bypass: "1",
       bq_schema_version: "1",
       bq_source_lang: "go",
@@ -111,7 +112,7 @@ brokerTest(
 
 for (const spelling of ["bq-replay-bypass", "bq_replay_bypass"]) {
   brokerTest(
-    `${spelling} sets ctx.replay, and a retry's copy has only the JMS spelling of the marker`,
+    `${spelling} sets ctx.replay, and a retry's copy has both spellings of the marker`,
     async (fixture) => {
       const { bq } = fixture.client({ maxAttempts: 5, retry: { baseMs: 50 } });
       const replays: boolean[] = [];
@@ -130,7 +131,7 @@ for (const spelling of ["bq-replay-bypass", "bq_replay_bypass"]) {
         const { bq_replay_bypass, "bq-replay-bypass": hyphenated } = copy.application_properties!;
         const marker = spelling in properties ? "1" : undefined;
         assert.equal(bq_replay_bypass, marker);
-        assert.equal(hyphenated, undefined);
+        assert.equal(hyphenated, marker);
       }
       assert.deepEqual(replays, [true, false]);
     },
@@ -274,6 +275,17 @@ function propertyNamesOfCopy(application_properties: Record<string, unknown>): s
   const copy = toMessage({ body: from.body, from }, 0, received);
   assert.ok(!(copy instanceof Uint8Array), "toMessage() returned encoded bytes");
   return Object.keys(copy.application_properties ?? {}).sort();
+}
+
+for (const spelling of ["bq-replay-bypass", "bq_replay_bypass"]) {
+  test(`a new message with the header ${spelling} has the marker under both names`, () => {
+    const outgoing = { body: Buffer.from(SAMPLE_BODY), headers: { [spelling]: "v1" } };
+    const encoded = toMessage(outgoing, 0);
+    assert.ok(encoded instanceof Uint8Array, "toMessage() did not return encoded bytes");
+    const { application_properties: properties } = rhea.message.decode(Buffer.from(encoded));
+    assert.equal(properties["bq-replay-bypass"], "v1");
+    assert.equal(properties["bq_replay_bypass"], "v1");
+  });
 }
 
 /** Bytes have no text form, so a property with this value never becomes a header. */

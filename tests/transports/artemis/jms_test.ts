@@ -53,6 +53,7 @@ jmsTest(
       "property:bq_attempts": "0",
       "property:bq_app_id": "babelqueue",
       "property:traceparent": SAMPLE_TRACEPARENT,
+      "property:bq-replay-bypass": "1",
       "property:bq_replay_bypass": "1",
     });
   },

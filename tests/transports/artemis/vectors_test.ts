@@ -374,7 +374,7 @@ brokerTest(
 
 // Contract: G9.
 brokerTest(
-  "headers are sent as properties, and the replay marker gets a name that JMS allows",
+  "headers are sent as properties, and the replay marker also gets a name that JMS allows",
   async (fixture) => {
     const { bq } = fixture.client();
     const headers = {
@@ -394,10 +394,11 @@ brokerTest(
       bq_attempts: "0",
       bq_app_id: "babelqueue",
       traceparent: SAMPLE_TRACEPARENT,
+      "bq-replay-bypass": "1",
       bq_replay_bypass: "1",
     });
 
-    // The transport restores the replay marker's hyphens, and does not expose slots as headers.
+    // The transport exposes the replay marker once, with hyphens, and does not expose slots as headers.
     const delivery = await receiveOne(fixture);
     assert.deepEqual({ ...delivery.headers }, {
       traceparent: SAMPLE_TRACEPARENT,

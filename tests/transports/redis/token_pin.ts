@@ -23,7 +23,9 @@ export class TokenPin {
   async reserve(fixture: Fixture, token: string, raw: string): Promise<Delivery> {
     const before = await fixture.readKeys();
     await fixture.writeKeys({ ready: [raw] });
-    this.#next = Uint8Array.from(token.match(/../g) ?? [], (pair) => parseInt(pair, 16));
+    // Digits 17 to 24 are not random: they repeat the first eight.
+    const randomDigits = token.slice(0, 16) + token.slice(24);
+    this.#next = Uint8Array.from(randomDigits.match(/../g) ?? [], (pair) => parseInt(pair, 16));
     const delivery = await fixture.reserveOne();
     const [reservation] = (await fixture.readKeys()).deadlines;
     if (!reservation?.member.startsWith(`${token}:`)) {

@@ -15,6 +15,7 @@ import {
   type Outgoing,
   outgoingHeaders,
   recordHeaders,
+  toHex,
 } from "@bq/core/transport";
 import {
   EXTEND,
@@ -244,13 +245,14 @@ function prependAscii(text: string, bytes: Uint8Array): Uint8Array {
 }
 
 /** Number of random bytes in a token. Contract: R66. */
-const TOKEN_BYTES = 16;
-const HEX_BY_BYTE: readonly string[] = /* @__PURE__ */ Array.from(
-  { length: 256 },
-  (_, byte) => byte.toString(16).padStart(2, "0"),
-);
+const TOKEN_BYTES = 12;
 
-/** Generates random hexadecimal tokens, one per reservation. */
+/**
+ * Generates random tokens of 32 hexadecimal digits, one per reservation.
+ *
+ * Digits 17 to 24 repeat the first eight, so that the sweep in `lua/legacy_work.lua` can recognize
+ * this library's leases. Other SDKs let a lease expire to delay a retry, which is not a crash.
+ */
 export class UniqueTokens {
   readonly #randomBytes: (length: number) => Uint8Array;
   #unusedTokens: string[] = [];
@@ -267,9 +269,8 @@ export class UniqueTokens {
     if (missingCount > 0) {
       const random = this.#randomBytes(TOKEN_BYTES * missingCount);
       for (let i = 0; i < missingCount; i++) {
-        let token = "";
-        for (let j = 0; j < TOKEN_BYTES; j++) token += HEX_BY_BYTE[random[i * TOKEN_BYTES + j]!];
-        tokens.push(token);
+        const digits = toHex(random.subarray(i * TOKEN_BYTES, (i + 1) * TOKEN_BYTES));
+        tokens.push(digits.slice(0, 16) + digits.slice(0, 8) + digits.slice(16));
       }
     }
     return tokens;

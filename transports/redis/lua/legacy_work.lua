@@ -134,7 +134,8 @@ local function sweep(now, batch)
           redis.call('ZADD', deadlines, now, member)
           error(answer)
         end
-        note_crash(member, raw)
+        -- In this library's tokens, digits 17 to 24 repeat the first eight (see `UniqueTokens`).
+        note_crash(member, raw, string.sub(member, 1, 8) ~= string.sub(member, 17, 24))
         -- `answer` is how many values `requeue` searched. Assume that they have this member's size.
         searched = searched + (answer + 1) * #member
         if searched > SEARCHED and batch ~= '-1' then

@@ -1,9 +1,10 @@
 /**
  * Builds the commands with which a worker updates a message's crash count.
  *
- * An expired lease counts as a crash. The counts are kept in a sorted set under _marks_: hashes of
- * the stored value (`valueHash`) and of its reservation (`memberHash`). `lua/parts/crashes.lua` reads
- * and writes them when messages are reserved, and describes the format.
+ * An expired lease counts as a crash, unless it may be another SDK's delayed retry on the legacy
+ * layout. The counts are kept in a sorted set under _marks_: hashes of the stored value
+ * (`valueHash`) and of its reservation (`memberHash`). `lua/parts/crashes.lua` reads and writes them
+ * when messages are reserved, and describes the format.
  *
  * The set's key has an extra suffix, so an ACL's key pattern must end in `*`. A worker that was
  * denied the key must be restarted after access is granted.

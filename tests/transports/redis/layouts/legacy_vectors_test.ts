@@ -421,8 +421,8 @@ legacyTest(
     });
     try {
       for (let n = 0; n < 5; n++) assert.deepEqual(await countingFixture.reserve(10), []);
-      // Only the first reserve requests random bytes: 16 for each of its 10 tokens.
-      assert.deepEqual(requestedLengths, [160]);
+      // Only the first reserve requests random bytes: 12 for each of its 10 tokens.
+      assert.deepEqual(requestedLengths, [120]);
     } finally {
       await countingFixture.close();
     }

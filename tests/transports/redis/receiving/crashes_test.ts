@@ -6,14 +6,18 @@
  * delivery has `crashes: 1`. From then on, a crash adds to the count only if the worker has called
  * `runsAlone()` for that delivery. The counts are stored as _marks_ in a sorted set.
  *
+ * On the legacy layout, other SDKs let a lease expire to delay a retry. A lease with a _foreign_
+ * token, which they and older releases write, is therefore a crash only if it already has a mark.
+ *
  * @module
  * @level short
  */
 
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { redis } from "@bq/redis";
 import type { Delivery, Settlement, Subscription } from "@bq/core/transport";
-import { SAMPLE_MESSAGE_ID, sampleBodyWith } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_MESSAGE_ID, sampleBodyWith } from "../../../contract/vectors.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../../fixtures/brokers/mod.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { test } from "../../../fixtures/harness.ts";
@@ -219,6 +223,37 @@ for (const layout of LAYOUTS) {
       assert.deepEqual((await fixture.reserveOne()).body, first!.body);
     },
   );
+}
+
+const FOREIGN_LEASE = `0123456789abcdeffedcba9876543210:${SAMPLE_BODY}`;
+
+function sha1(text: string): string {
+  return createHash("sha1").update(text).digest("hex");
+}
+
+const FOREIGN_EXPIRIES = [
+  { what: "is no crash if it has no mark", marks: {}, crashes: undefined },
+  { what: "makes a suspect after one crash", marks: { [`+${sha1(SAMPLE_BODY)}`]: 1 }, crashes: 1 },
+  { what: "keeps a suspect's count", marks: { [sha1(SAMPLE_BODY)]: 2 }, crashes: 2 },
+  { what: "is a crash if it ran alone", marks: { [sha1(FOREIGN_LEASE)]: 3 }, crashes: 3 },
+];
+
+for (const { what, marks, crashes } of FOREIGN_EXPIRIES) {
+  test(`legacy: an expired lease with a foreign token is requeued, and ${what}`, async () => {
+    await (await Fixture.open(broker().port, { layout: "legacy" })).run(async (fixture) => {
+      await fixture.writeKeys({
+        processing: [SAMPLE_BODY],
+        deadlines: [{ member: FOREIGN_LEASE, score: 1 }],
+      });
+      for (const [mark, score] of Object.entries(marks)) {
+        await fixture.server.call("ZADD", `${fixture.queue}:processing:crashes`, `${score}`, mark);
+      }
+      const delivery = await fixture.reserveOne();
+      assert.deepEqual(delivery.body, bytes(SAMPLE_BODY));
+      assert.equal(delivery.crashes, crashes);
+      assert.equal((await findMarkKeys(fixture)).length, crashes === undefined ? 0 : 1);
+    });
+  }, { ignore });
 }
 
 /** Registers a test with one message. The first `crashAndReceive` has no lease to expire. */

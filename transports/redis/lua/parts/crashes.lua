@@ -1,7 +1,8 @@
 -- Counts crashes, in order to find a message that keeps killing its worker. An expired lease counts
--- as a crash. After two crashes a message is a suspect, which workers run alone so that another
--- crash can be blamed on it. A message's `value` is its entry in the ready list, and its `member`
--- is its entry in the zset of leases. The zset `crashes` holds three kinds of mark:
+-- as a crash, unless it may be another SDK's delayed retry (see `note_crash`). After two crashes a
+-- message is a suspect, which workers run alone so that another crash can be blamed on it. A
+-- message's `value` is its entry in the ready list, and its `member` is its entry in the zset of
+-- leases. The zset `crashes` holds three kinds of mark:
 --
 --   sha1(value)     A suspect. The score is 1 plus the number of crashes while it ran alone.
 --   '+'sha1(value)  A value that has been in a crash. The score is its count after the next crash.
@@ -17,7 +18,9 @@ end
 
 -- Records that the lease on `member` has expired and that `value` is back in the ready list. If the
 -- message ran alone, its worker has already stored the new count (see mark_alone.lua).
-local function note_crash(member, value)
+-- Set `may_be_retry` if another SDK may have let the lease expire in order to delay a retry. The
+-- expiry then counts only if the lease or the message already has a mark.
+local function note_crash(member, value, may_be_retry)
   if not crashes then
     return
   end
@@ -28,6 +31,8 @@ local function note_crash(member, value)
     redis.pcall('ZADD', crashes, alone, mark)
   elseif shared then
     redis.pcall('ZADD', crashes, 'NX', shared, mark)
+  elseif may_be_retry and not score_of(mark) then
+    return
   else
     redis.pcall('ZADD', crashes, 1, '+' .. mark)
   end

@@ -31,7 +31,7 @@ const interopTest = pythonTests<RunningBroker, Exchange & { readonly fixture: Fi
         peer,
         queue,
         dead,
-        // Python SDK 1.24 undercounts deliveries by one. It treats the AMQP header field, which
+        // Python SDK 1.29 undercounts deliveries by one. It treats the AMQP header field, which
         // starts at 0, as `DeliveryCount`, which starts at 1 (A11).
         missesFirstRetry: true,
         client: (options) => fixture.client(options),

@@ -22,6 +22,7 @@ import { FAST_REBALANCE, headersOf } from "./fixture.ts";
 import { DATA, type Handled, TRACE, URN } from "../../fixtures/interop/messages.ts";
 import type { Peer } from "../../fixtures/interop/peer.ts";
 import { absentPython, startPythonOn } from "../../fixtures/interop/python.ts";
+import { HEADERS } from "../../fixtures/interop/python_suite.ts";
 
 const ignore = await absentKafka() || await absentPython("kafka");
 const broker = brokerOfFile(ignore, () => startKafka());
@@ -107,6 +108,30 @@ interopTest("each SDK handles a message that the other publishes", async (group,
   const handled = await consumeOne(group, fromPython);
   assert.deepEqual(handled, { id: pythonId, data: DATA, attempt: 1, traceId: TRACE });
 });
+
+interopTest(
+  "headers reach the other SDK, and Python's retry keeps only the trace headers",
+  async (group, peer) => {
+    const queue = await group.newQueue();
+    await peer.publish({ queue, job: URN, data: DATA, headers: HEADERS });
+    const { bq } = group.client(queue);
+    const received: object[] = [];
+    bq.handle(URN, (_, { headers }) => void received.push({ ...headers }));
+    await bq.consume({ maxMessages: 1, waitMs: 60_000 });
+    assert.deepEqual(received, [HEADERS]);
+
+    await bq.publish(URN, DATA, { headers: { ...HEADERS, "bq-replay-bypass": "1" } });
+    await bq.close();
+    await withOurReinjector(group, queue, async () => {
+      const options = { queue, urns: [URN], count: 2, fail: 1, idle: 30 };
+      const { handled: [retry], replays: [onFirstAttempt, onRetry] = [] } = await peer.work(
+        options,
+      );
+      assert.deepEqual({ onFirstAttempt, onRetry }, { onFirstAttempt: true, onRetry: false });
+      assert.deepEqual(retry?.headers, { traceparent: HEADERS.traceparent });
+    });
+  },
+);
 
 interopTest(
   "a message that fails in our worker is re-injected with its key and handled by Python",

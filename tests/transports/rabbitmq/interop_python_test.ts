@@ -14,17 +14,12 @@ import { bodyOf, type Fixture, headersOf, propertiesOf, withFixture } from "./fi
 import { DATA, TRACE, URN } from "../../fixtures/interop/messages.ts";
 import {
   type Exchange,
+  HEADERS,
   pythonTests,
-  wePublish,
   withOurs,
 } from "../../fixtures/interop/python_suite.ts";
 import type { Peer } from "../../fixtures/interop/peer.ts";
 import { absentPython } from "../../fixtures/interop/python.ts";
-
-const HEADERS = {
-  traceparent: "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
-  tenant: "7",
-};
 
 /** Adds direct access to the broker, for comparing AMQP properties and headers. */
 interface RabbitmqExchange extends Exchange {
@@ -65,27 +60,10 @@ const interopTest = pythonTests<RunningRabbitmq, RabbitmqExchange>({
   name: "RabbitMQ",
   client: "rabbitmq",
   ignore: await absentRabbitmq({ own: true }) || await absentPython("rabbitmq"),
-  headers: HEADERS,
   start: () => startRabbitmq({ own: true }),
   enter: (broker, peer, act) =>
     withFixture(broker, (fixture) => act(exchangeOf(broker, fixture, peer))),
 });
-
-interopTest(
-  "the peer handles a message that we publish, and receives its headers",
-  async (exchange) => {
-    const id = await wePublish(exchange, HEADERS);
-    const { handled } = await exchange.peer.work({ queue: exchange.queue, urns: [URN], count: 1 });
-    const [firstHandled] = handled;
-    assert.ok(firstHandled, "the peer handled no message");
-    const { headers = {}, ...message } = firstHandled;
-    assert.deepEqual(message, { id, urn: URN, data: DATA, attempts: 0, traceId: TRACE });
-    for (const [name, value] of Object.entries(HEADERS)) {
-      assert.equal(headers[name], value, `the header '${name}' is ${headers[name]}`);
-    }
-    await exchange.holds(exchange.queue, 0);
-  },
-);
 
 interopTest(
   "both sides write the same properties and headers for the same body",

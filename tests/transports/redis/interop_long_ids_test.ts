@@ -62,8 +62,9 @@ test(
     const bq = new BabelQueue(redis(broker.url), { queue: "ids" });
     const publishAndFailInPython = async (): Promise<void> => {
       await bq.publish(URN, { ids: IDS });
-      const worked = await python.ask("work", { queue: "ids", count: 1, fail: 1, urns: [URN] });
-      assert.deepEqual(worked, { taken: 1, failed: 1, handled: [] });
+      const options = { queue: "ids", count: 1, fail: 1, urns: [URN] };
+      const { taken, failed, handled } = await python.work(options);
+      assert.deepEqual({ taken, failed, handled }, { taken: 1, failed: 1, handled: [] });
     };
     try {
       await publishAndFailInPython();
@@ -75,7 +76,8 @@ test(
       bq.handle(URN, ({ ids }, { attempt, envelope }) => {
         received.push({ ids, attempt, mark: envelope.meta["bq_bigint"] });
       });
-      await bq.consume({ waitMs: 0 });
+      // Python delays its retry.
+      await bq.consume({ maxMessages: 1, waitMs: 30_000 });
       assert.deepEqual(received, [{ ids: IDS, attempt: 2, mark: true }]);
     } finally {
       await bq.close();

@@ -272,8 +272,9 @@ test("a trace continues to the peer and back, across a retry and a dead letter o
       assert.deepEqual(activeTraceIds, Array(3).fill(sent.traceId));
       const peerSpans = (await peer.ask<{ spans: PeerSpan[] }>("spans", {})).spans
         .filter(({ traceId }) => traceId === sent.traceId);
-      const processed = peerSpans.filter(({ name }) => name === `process ${URN}`);
-      const replySpans = peerSpans.filter(({ name }) => name === `publish ${replyUrn}`);
+      // The peer names its spans after the queue, as we do under `contract: "1.9"`.
+      const processed = peerSpans.filter(({ name }) => name === `process ${queue}`);
+      const replySpans = peerSpans.filter(({ name }) => name === `send ${replyQueue}`);
       // Only the legacy layout stores headers. Without them, the parent span's id is derived from
       // the trace id. Contract: C253.
       const storesHeaders = layout === "legacy";

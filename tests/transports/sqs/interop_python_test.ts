@@ -29,6 +29,7 @@ function exchangeOf(fixture: Fixture, peer: Peer): SqsExchange {
     peer,
     queue: fixture.queue,
     dead: fixture.dead,
+    retryKeepsHeaders: true,
     client: (options) => fixture.client(options),
     ready: async (queue) => (await fixture.peer.size(queue)).ready,
     size,
@@ -47,7 +48,6 @@ const exchangeTest = pythonTests<RunningBroker, SqsExchange>({
   name: "SQS",
   client: "sqs",
   ignore: await absentSqs({ own: true }) || await absentPython("sqs"),
-  headers: { tenant: "7" },
   async start() {
     const broker = await startSqs({ own: true, stores: false });
     // The Python SDK takes the endpoint as part of an `sqs://` URL.

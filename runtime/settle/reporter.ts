@@ -19,6 +19,7 @@ import type { ExaminationWarning } from "../delivery/examine.ts";
 import { brokerWaitMs } from "../api/retry.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
+import { dropHint } from "./drop_hint.ts";
 
 /** For a `promiseLimited` warning, says which exception to the library's guarantees applies. */
 type WarningDetails = Pick<Extract<BabelQueueEvent, { type: "warning" }>, "exception">;
@@ -135,7 +136,7 @@ export class Reporter {
         if (cause === "handled") return;
         this.counts.dropped++;
         if (cause === "unknown_urn") this.#warnOfLaravelJob(active, "dropped");
-        return this.emit(active, { level: "warn", type: "dropped", reason: cause as DropReason });
+        return this.#reportDrop(active, cause as DropReason);
       case "retry":
       case "release": {
         const type = settlement.kind === "retry" ? "retried" : "released";
@@ -182,6 +183,12 @@ export class Reporter {
           deadLetterQueue: "",
         });
     }
+  }
+
+  #reportDrop(active: ActiveDelivery, reason: DropReason): void {
+    const event = { level: "warn", type: "dropped", reason, ...active.eventFields() } as const;
+    const hint = dropHint(reason, active.message.traceId, this.#env);
+    this.#env.hub.emit(withLogHint(event, () => hint));
   }
 
   /**

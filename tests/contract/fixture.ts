@@ -105,8 +105,8 @@ export function memoryWithFailingSettles(
 export function memoryWithTraits(
   extra: Partial<Pick<Delivery, "schemaVersion" | "route">>,
   policy?: SettlementPolicy,
+  transport: MemoryTransport = memory(),
 ): MemoryTransport {
-  const transport = memory();
   const subscribe = transport.subscribe.bind(transport);
   transport.subscribe = async (queue, options) => {
     const subscription = await subscribe(queue, options);

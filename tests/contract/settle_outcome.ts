@@ -48,7 +48,7 @@ export interface SettleCase {
    * @default {3}
    */
   readonly maxAttempts?: number | undefined;
-  /** True if dead-lettering is on. */
+  /** True if dead-lettering is on. The suite's "off" is `deadLetter: { queue: null }` (G30). */
   readonly deadLetter: boolean;
   /** The strategy for a URN that has no handler, if one is set. */
   readonly onUnknownUrn?: UnknownUrnStrategy | undefined;
@@ -93,6 +93,7 @@ export function settleOutcome(testCase: SettleCase): SettleResult {
   const outcome = outcomeOf(testCase, delivery.queue);
   const options = optionsWith({
     deadLetter: testCase.deadLetter,
+    deadLetterQueue: testCase.deadLetter ? undefined : null,
     maxAttempts: testCase.maxAttempts ?? 3,
     onUnknownUrn: testCase.onUnknownUrn,
   });

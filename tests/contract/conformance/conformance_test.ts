@@ -19,8 +19,9 @@ import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mo
 import { test } from "../../fixtures/harness.ts";
 import { absentPublicSuite, PUBLIC_SUITE } from "../public_suite.ts";
 import { conformance, type ConformanceRun, OWN_SUITE } from "./conformance.ts";
+import { DEPARTING_SECTION, DEPARTURES, unexpectedFailuresOf } from "./departures.ts";
 import { PLAN } from "./plan.ts";
-import { failuresOf, type Servers } from "./run.ts";
+import type { Servers } from "./run.ts";
 import { violations } from "./schema.ts";
 import { loadSuite } from "./suite.ts";
 
@@ -41,11 +42,11 @@ const WHOLE_SUITE_TIMEOUT = { timeoutMs: 600_000 };
 
 function registerSuiteTests(label: string, folder: string): void {
   for (const { name, cases } of loadSuite(folder).sections) {
-    test(`conformance, ${label}: section ${name} has no failing case`, async () => {
+    test(`conformance, ${label}: section ${name} has no unexpected failure`, async () => {
       const { sections } = await runSuiteOnce(folder);
       const section = sections.find((candidate) => candidate.name === name);
       assert.ok(section !== undefined, "the section did not run");
-      assert.deepEqual(failuresOf([section]), []);
+      assert.deepEqual(unexpectedFailuresOf([section]), []);
       assert.equal(
         section.outcomes.length,
         cases?.length,
@@ -116,6 +117,15 @@ test("every section of the project's own vectors is in the plan", () => {
 if (!absentPublicSuite()) {
   registerSuiteTests("public suite", PUBLIC_SUITE);
 
+  test("conformance: exactly the eleven named cases of legacy_retry_delay fail (T7)", async () => {
+    const { results } = await runSuiteOnce(PUBLIC_SUITE);
+    const failed = Object.entries(results.sections).flatMap(([section, cases]) =>
+      Object.keys(cases).filter((id) => cases[id]?.status === "fail").map((id) => ({ section, id }))
+    );
+    assert.deepEqual(failed, DEPARTURES.map((id) => ({ section: DEPARTING_SECTION, id })));
+    assert.equal(failed.length, 11);
+  }, { ...WHOLE_SUITE_TIMEOUT, ignore: noRedis });
+
   test("the public suite's example results file matches the results schemas of both suites", () => {
     const suite = loadSuite(PUBLIC_SUITE);
     const example: unknown = JSON.parse(
@@ -127,8 +137,6 @@ if (!absentPublicSuite()) {
 
   test("conformance: every section in the plan exists in the public suite", () => {
     const names = loadSuite(PUBLIC_SUITE).sections.map(({ name }) => name);
-    // This section is new in version 1.10, so the pinned suite does not have it.
-    names.push("payload_schema_keywords");
     assert.deepEqual(Object.keys(PLAN).filter((name) => !names.includes(name)), []);
   });
 

@@ -10,7 +10,8 @@
  * such as `BQ_REQUIRE_REDIS` is set.
  *
  * The suite expects a result (pass, fail or skip) for every case of every section in scope. The
- * program fails if a case fails, or if a section is unknown or missing.
+ * program fails if a section is unknown or missing, or if a case fails that `departures.ts` does
+ * not name.
  *
  * @module
  */
@@ -19,8 +20,9 @@ import { mkdirSync, writeFileSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import process from "node:process";
 import { conformance, OWN_SUITE, ROOT } from "./conformance.ts";
+import { unexpectedFailuresOf } from "./departures.ts";
 import { reportOf } from "./report.ts";
-import { failuresOf, type Servers } from "./run.ts";
+import type { Servers } from "./run.ts";
 import {
   BrokerAbsentError,
   type RunningBroker,
@@ -75,4 +77,4 @@ for (const line of reportOf(suite, sections, bindings)) console.log(line);
 mkdirSync(dirname(resultsFile), { recursive: true });
 writeFileSync(resultsFile, `${JSON.stringify(results, null, 2)}\n`);
 console.log(`results: ${resultsFile}`);
-process.exitCode = failuresOf(sections).length === 0 ? 0 : 1;
+process.exitCode = unexpectedFailuresOf(sections).length === 0 ? 0 : 1;

@@ -46,8 +46,6 @@ const isExpectation = (name: string): boolean =>
 /** Returns true for an expectation that no check may read, or that does not apply to this case. */
 function isUnusedExpectation(section: string, path: string, value: JsonRecord): boolean {
   const expected = isRecord(value["expect"]) ? value["expect"] : {};
-  // This expectation is for libraries without a dead-letter writer.
-  if (path.endsWith("/outcome_no_writer")) return true;
   if (section === "poison_dlq" && path === "expect/shape") {
     return expected["shape"] !== "splice_or_wrapper";
   }

@@ -31,6 +31,7 @@ import {
   checkKafkaRetryTier,
   checkKafkaTopicName,
 } from "./checks/kafka.ts";
+import { checkMetrics } from "./checks/metrics.ts";
 import { checkPoisonRecord } from "./checks/poison_record.ts";
 import { checkRabbitmqProjection } from "./checks/rabbitmq.ts";
 import {
@@ -56,6 +57,8 @@ import {
   checkServiceBusProjection,
   checkServiceBusVersionGate,
 } from "./checks/service_bus.ts";
+import { checkSpanShape } from "./checks/span_shape.ts";
+import { checkTraceId } from "./checks/trace_id.ts";
 import { checkTraceparent } from "./checks/traceparent.ts";
 import { checkIdentityVerdict } from "./checks/validation.ts";
 import type { Plan } from "./run.ts";
@@ -89,6 +92,11 @@ const LIVE_REDIS_BLOCKS: readonly string[] = [
   "orphan",
   "legacy_release_gate",
   "legacy_dlq_gate",
+  "dlq_key",
+  "legacy_dlq_key",
+  "dlq_disabled",
+  "legacy_dlq_disabled",
+  "legacy_retry_delay",
 ];
 
 /** The checks for every section, grouped by scope. */
@@ -113,6 +121,9 @@ export const PLAN: Plan = {
   payload_schema_keywords: { check: checkPayloadKeywords },
   // otel
   traceparent: { check: checkTraceparent },
+  "span-shape": { check: checkSpanShape },
+  "trace-id": { check: checkTraceId },
+  metrics: { check: checkMetrics },
   // redis
   redis: { blocks: { payload_identity: { check: checkRedisIdentity } } },
   redis_delay: { check: checkRedisDelay },

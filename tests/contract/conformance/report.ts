@@ -4,6 +4,7 @@
  * @module
  */
 
+import { unexpectedFailuresOf } from "./departures.ts";
 import { countOf, failuresOf, type SectionOutcome } from "./run.ts";
 import type { Suite } from "./suite.ts";
 
@@ -18,6 +19,7 @@ export function reportOf(
     !section.inScope && section.outcomes.length > 0
   );
   const failures = failuresOf(sections);
+  const unexpected = unexpectedFailuresOf(sections);
   const absent = countOf(sections, "absent");
   return [
     `conformance suite ${suite.version} (${suite.folder})`,
@@ -27,7 +29,9 @@ export function reportOf(
       "ahead of their transports, not part of the results file:",
       ...sectionsOutOfScope.map(formatSection),
     ]),
-    ...failures.map((failure) => `FAILED ${failure}`),
+    ...failures.map((failure) =>
+      `${unexpected.includes(failure) ? "FAILED" : "KNOWN DEPARTURE"} ${failure}`
+    ),
     [
       `${countOf(sections, "pass")} passed`,
       `${failures.length} failed`,

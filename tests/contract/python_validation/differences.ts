@@ -127,7 +127,7 @@ const NOT_UTF8 = Uint8Array.of(...bytes('{"job":"u","x":"'), 0xff, 0x22, 0x7d);
 export const DIFFERENCES: readonly Difference[] = [
   {
     rule: "C47, G10",
-    name: "a schema_version other than 1 is poison here and goes to the handler in Python",
+    name: "a schema_version other than 1 is poison here, and in Python only to the worker",
     example: '{"job":"u","meta":{"schema_version":2}}',
     explains({ aspect, ours, theirs }, body) {
       const version = numberLiteral(versionOf(body)) ?? "1";
@@ -197,11 +197,11 @@ export const DIFFERENCES: readonly Difference[] = [
   },
   {
     rule: "C67",
-    name: "a retry with an escaped lone surrogate keeps it here and fails or is broken in Python",
+    name: "an escaped lone surrogate is valid here and poison in Python",
     example: '{"job":"u","x":"\\ud800"}',
-    explains({ aspect, theirs }, body) {
+    explains(disagreement, body) {
       const node = nodeOf(body);
-      return aspect === "values" && theirs === "none" && node !== null &&
+      return onlyWeParse(disagreement, "empty") && node !== null &&
         someText(node, (text) => !text.isWellFormed());
     },
   },

@@ -77,7 +77,16 @@ export class Fixture extends QueueFixture {
   /** Creates a fixture on the server at `port`, and opens its transport. */
   static async open(port: number, options: FixtureOptions): Promise<Fixture> {
     const server = await RespClient.connect(port);
-    const fixture = new Fixture(server, await RespClient.connect(port), options);
+    const client = await RespClient.connect(port);
+    let fixture: Fixture;
+    try {
+      fixture = new Fixture(server, client, options);
+    } catch (error) {
+      // The transport has refused an option.
+      await client.close();
+      await server.close();
+      throw error;
+    }
     await fixture.opened(fixture.transport, {
       clock: fixture.clock,
       random: () => 0,

@@ -19,6 +19,7 @@ import { delayedScore } from "../../../../transports/redis/layouts/layout.ts";
 import { zsetKeys } from "../../../../transports/redis/layouts/zset.ts";
 import { latin, latinText } from "../../../fixtures/bytes.ts";
 import { environment } from "../../../fixtures/harness.ts";
+import { freshQueue } from "../../../fixtures/queue_fixture.ts";
 import { Fixture, utf8 } from "../../../transports/redis/fixture.ts";
 import { TokenPin } from "../../../transports/redis/token_pin.ts";
 import {
@@ -33,6 +34,7 @@ import {
 } from "../json.ts";
 import { AbsentServer, type CaseCheck, type Servers } from "../run.ts";
 import { assertState, stateOf } from "./redis_state.ts";
+import { failInWorker, isPoisonToWorker } from "./redis_worker.ts";
 
 /** `delayedScore()` returns the expected sorted-set score for a delay. Contract: R6. */
 export const checkRedisDelay: CaseCheck = ({ value }) => {
@@ -85,6 +87,7 @@ export const checkRedisHistory: CaseCheck = async ({ value }, _suite, servers) =
   const tokens = new TokenPin();
   const fixture = await Fixture.open(await portOf(servers), {
     layout,
+    queue: `${freshQueue()}-${string(value, "queue")}`,
     bytes: tokens.bytes,
     // The suite expects reserved members as Redis's cjson encodes them. Contract: R48.
     ...(layout === "zset" ? { reserve: "cjson" } : {}),
@@ -103,7 +106,7 @@ export const checkRedisHistory: CaseCheck = async ({ value }, _suite, servers) =
       const expected = member(step, "expect");
       if (!isRecord(expected)) continue;
       try {
-        assertOutcome(outcome, expected);
+        await assertOutcome(fixture, outcome, expected);
         await assertState(fixture, expected);
       } catch (cause) {
         throw new Error(`after step ${index + 1} (${step["op"]}): ${cause}`, { cause });
@@ -191,12 +194,16 @@ async function settle(fixture: Fixture, step: JsonRecord, delivery: Delivery): P
         delayMs: number(step, "delay") * 1_000,
       });
       return;
+    case "terminal":
+    case "retry":
+      await failInWorker(fixture, step, delivery);
+      return;
     case "dead_letter":
       await settleOne(subscription, delivery, {
         kind: "deadLetter",
         record: delivery.body,
         queue: fixture.transport.policy.deadLetterQueue(fixture.queue),
-        reason: "failed",
+        reason: member(step, "reason") === "poison" ? "poison" : "failed",
       });
       return;
     default:
@@ -204,11 +211,14 @@ async function settle(fixture: Fixture, step: JsonRecord, delivery: Delivery): P
   }
 }
 
-function assertOutcome(delivery: Outcome, expected: JsonRecord): void {
+async function assertOutcome(
+  fixture: Fixture,
+  delivery: Outcome,
+  expected: JsonRecord,
+): Promise<void> {
   const outcome = member(expected, "outcome");
   if (outcome !== undefined) {
-    const isPoison = delivery &&
-      (delivery.undecodable || readEnvelope(delivery.body).validate().status !== "ok");
+    const isPoison = delivery && await isPoisonToWorker(fixture, delivery);
     assertSameJson(!delivery ? "empty" : isPoison ? "poison" : "delivered", outcome, "the outcome");
   }
   const body = member(expected, "handler_body");

@@ -24,6 +24,7 @@ import {
   member,
   number,
   record,
+  sameJson,
   string,
 } from "../json.ts";
 
@@ -33,11 +34,8 @@ const ANY_TOKEN = "<any>";
 /** Returns the keys that the state of a case describes. */
 export function stateOf(state: JsonRecord): KeyState {
   return {
-    ready: [
-      ...list(state, "ready").map(toListElement),
-      ...generateMembers(state, "ready_generate"),
-    ],
-    processing: list(state, "processing").map(toListElement),
+    ready: listOf(state, "ready"),
+    processing: listOf(state, "processing"),
     delayed: [
       ...list(state, "delayed").map(toScoredMember),
       ...generateMembers(state, "delayed_generate").map((item) => ({
@@ -54,32 +52,41 @@ export function stateOf(state: JsonRecord): KeyState {
 /** Compares the keys with those that a step expects, and ignores other keys. */
 export async function assertState(fixture: Fixture, expected: JsonRecord): Promise<void> {
   const actual = await fixture.readKeys();
-  const wanted = stateOf(expected);
   for (const key of ["ready", "processing"] as const) {
     if (!describesKey(expected, key)) continue;
-    assert.deepEqual({ [key]: actual[key] }, { [key]: wanted[key] });
+    assert.deepEqual({ [key]: actual[key] }, { [key]: listOf(expected, key) });
+  }
+  for (const key of ["ready", "processing"] as const) {
+    if (member(expected, `${key}_json`) === undefined) continue;
+    const bodies: unknown[] = actual[key].map((body) => JSON.parse(latinToUtf8(body)));
+    assertSameJson(bodies, list(expected, `${key}_json`), key);
   }
   for (const key of ["delayed", "reserved", "deadlines"] as const) {
     if (!describesKey(expected, key)) continue;
     assertSortedSet(actual[key], list(expected, key), key);
   }
   if (member(expected, "notify") !== undefined) {
-    assertSameJson(actual.notify, wanted.notify, "notify");
+    assertSameJson(actual.notify, number(expected, "notify"), "notify");
   }
   if (member(expected, "ready_count") !== undefined) {
     assertSameJson(actual.ready.length, number(expected, "ready_count"), "ready_count");
   }
-  if (member(expected, "dlq_count") !== undefined) {
-    assertSameJson(
-      (await fixture.deadLetters()).length,
-      number(expected, "dlq_count"),
-      "dlq_count",
-    );
+  for (const [name, key] of Object.entries(deadLetterKeysOf(fixture))) {
+    if (member(expected, name) === undefined) continue;
+    assertSameJson((await fixture.list(key)).length, number(expected, name), name);
   }
   if (member(expected, "tokens_distinct") === true) {
     const tokens = actual.deadlines.map(({ member }) => member.slice(0, 32));
     assert.equal(new Set(tokens).size, tokens.length, `a token is repeated: ${tokens}`);
   }
+}
+
+/** Returns the list whose length each of the suite's dead-letter counts describes. */
+function deadLetterKeysOf({ queue, options }: Fixture): Record<string, string> {
+  const legacyKey = `${queue}.dlq`;
+  const zsetKey = `queues:${queue}.dlq`;
+  const [key, otherKey] = options.layout === "zset" ? [zsetKey, legacyKey] : [legacyKey, zsetKey];
+  return { dlq_count: key, dlq_notify_count: `${key}:notify`, other_layout_dlq_count: otherKey };
 }
 
 function describesKey(expected: JsonRecord, key: string): boolean {
@@ -118,8 +125,11 @@ function matches(actual: Scored, expected: JsonRecord): boolean {
     }
   }
   if (member(expected, "token") === ANY_TOKEN) {
-    return /^[0-9a-f]{32}:/.test(actual.member) &&
-      actual.member.slice(33) === utf8(string(expected, "raw"));
+    if (!/^[0-9a-f]{32}:/.test(actual.member)) return false;
+    const raw = actual.member.slice(33);
+    return Object.hasOwn(expected, "raw_json")
+      ? sameJson(JSON.parse(latinToUtf8(raw)), expected["raw_json"])
+      : raw === utf8(string(expected, "raw"));
   }
   return actual.member === toScoredMember(expected).member;
 }
@@ -140,6 +150,10 @@ function toScoredMember(value: unknown): Scored {
 
 function scoreOf(value: JsonRecord): number {
   return member(value, "score") === "+inf" ? Infinity : number(value, "score");
+}
+
+function listOf(state: JsonRecord, key: "ready" | "processing"): string[] {
+  return [...list(state, key).map(toListElement), ...generateMembers(state, `${key}_generate`)];
 }
 
 function toListElement(value: unknown): string {

@@ -13,6 +13,7 @@ import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
 import { bytes, strictText } from "../../../fixtures/bytes.ts";
 import { versionGate } from "../../../../core/version_gate.ts";
+import type { UnknownUrnStrategy } from "../../../../runtime/api/options.ts";
 import { type SettleCase, settleOutcome } from "../../settle_outcome.ts";
 import {
   assertSameJson,
@@ -31,15 +32,20 @@ type Broker = SettleCase["broker"];
 
 /** Returns `onUnknownUrn` and `bqAttempts`, each only if the case sets it. */
 function optionsOf(value: JsonRecord): Partial<SettleCase> {
-  const strategy = member(value, "on_unknown_urn");
   const bqAttempts = member(value, "bq_attempts");
   return {
-    ...(strategy === undefined ? {} : { onUnknownUrn: strategyOf(strategy) }),
+    ...strategyOption(value),
     ...(bqAttempts === undefined ? {} : { bqAttempts: String(bqAttempts) }),
   };
 }
 
-function strategyOf(value: unknown): "fail" | "delete" | "release" | "dead_letter" {
+/** Returns the option `onUnknownUrn` if the case or step sets it. */
+export function strategyOption(value: JsonRecord): { onUnknownUrn?: UnknownUrnStrategy } {
+  const strategy = member(value, "on_unknown_urn");
+  return strategy === undefined ? {} : { onUnknownUrn: strategyOf(strategy) };
+}
+
+function strategyOf(value: unknown): UnknownUrnStrategy {
   assert.ok(
     value === "fail" || value === "delete" || value === "release" || value === "dead_letter",
     `unknown strategy '${String(value)}'`,
@@ -54,8 +60,7 @@ const BODY = bytes(
 
 /**
  * Section `pulsar_exhaustion`: a failed, unknown or poison message has the expected outcome and
- * dead letter. `outcome_no_writer` is ignored, because it applies to libraries that cannot write
- * dead letters. Contract: P10, P11, P14, P15.
+ * dead letter. Contract: P10, P11, P14, P15.
  */
 export const checkPulsarExhaustion: CaseCheck = ({ value }) => {
   const kind = string(value, "kind");
@@ -159,9 +164,8 @@ export function gatedBodies({ parent }: SuiteCase): string[] {
 
 /** Returns the client options for a `version_gate_*` case. */
 export function gatedOptions(value: JsonRecord): BabelQueueOptions {
-  const strategy = member(value, "on_unknown_urn");
   return {
-    deadLetter: isOn(string(value, "dead_letter")),
-    ...(strategy === undefined ? {} : { onUnknownUrn: strategyOf(strategy) }),
+    deadLetter: isOn(string(value, "dead_letter")) || { queue: null },
+    ...strategyOption(value),
   };
 }

@@ -51,9 +51,12 @@ export const checkThreeStatuses: CaseCheck = (item) => {
 
 /**
  * Section `identity_verdict`: the body has the expected status, where `no_identity` counts as
- * `poison`. Contract: C44–C48, G10.
+ * `poison`. The reading is `wide`, because the suite makes an unpaired surrogate poison.
+ * Contract: C44–C48, C67, G10.
  */
 export const checkIdentityVerdict: CaseCheck = (item) => {
-  const status = assertConsistentStatus(item) === "ok" ? "ok" : "poison";
+  assertConsistentStatus(item);
+  const wideStatus = readEnvelope(rawBody(item), { wide: true }).validate().status;
+  const status = wideStatus === "ok" ? "ok" : "poison";
   assertSameJson(status, string(item.value, "expect"), "the status");
 };

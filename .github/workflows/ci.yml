@@ -92,6 +92,36 @@ jobs:
           echo "BQ_TEST_PULSAR_CLIENT=$RUNNER_TEMP/pulsar/node_modules/pulsar-client" >>"$GITHUB_ENV"
       - run: npx deno task test deno -- tests/${{ matrix.folder }}
 
+  # The other jobs pin the conformance suite, so only this one notices a change of the contract.
+  newest-contract:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    container:
+      image: node:26-bookworm
+      options: --init
+    timeout-minutes: 60
+    env:
+      BQ_REQUIRE_BROKERS: "1"
+      BQ_TEST_APT: "1"
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/toolchain
+      - run: npm ci --no-audit --no-fund
+      - name: Take the suite from the newest Python SDK
+        run: |
+          sdk="$RUNNER_TEMP/babelqueue"
+          python3 -m pip download --no-deps --no-binary babelqueue --dest "$sdk" babelqueue
+          tar -xzf "$sdk"/*.tar.gz -C "$sdk" --no-same-owner --strip-components 1
+          cat "$sdk/tests/conformance/CONFORMANCE_VERSION"
+          echo "BQ_CONFORMANCE_DIR=$sdk/tests/conformance" >>"$GITHUB_ENV"
+      # These tests allow only the failures that tests/contract/conformance/departures.ts names.
+      - run: >-
+          npx deno task test deno --
+          tests/contract/conformance/conformance_test.ts
+          tests/contract/conformance/brokers_test.ts
+
   other-systems:
     strategy:
       fail-fast: false

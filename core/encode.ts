@@ -56,7 +56,7 @@ export interface EncodeNewOptions {
    */
   readonly memo?: EncodeMemo | undefined;
   /**
-   * Called to warn about a message that the .NET SDK could not read.
+   * Called to warn about a message that nests too deeply for the .NET SDK.
    *
    * @default {undefined}
    */
@@ -81,6 +81,8 @@ export interface EncodedMessage {
   readonly traceId: string;
   /** True if the envelope has `meta.bq_bigint`. */
   readonly hasBigintMark: boolean;
+  /** True if a key or a string of the envelope contains half of a UTF-16 pair. */
+  readonly hasLoneSurrogate: boolean;
 }
 
 /**
@@ -100,8 +102,8 @@ export function encodeNew(
   data: object | null | undefined,
   options: EncodeNewOptions,
 ): EncodedMessage {
-  const { text, id, traceId, hasBigintMark } = encodeNewText(urn, data, options);
-  return { body: encodeUtf8(text), text, id, traceId, hasBigintMark };
+  const { text, id, traceId, hasBigintMark, hasLoneSurrogate } = encodeNewText(urn, data, options);
+  return { body: encodeUtf8(text), text, id, traceId, hasBigintMark, hasLoneSurrogate };
 }
 
 /** Like {@linkcode encodeNew}, but skips the conversion to bytes. */
@@ -128,8 +130,7 @@ export function encodeNewText(
   const text =
     `${head}${escapedTraceId}","data":${dataJson},"meta":{"id":"${escapedId}${middle}${createdAt}` +
     `${extensionsJson}},"attempts":0}`;
-  if (notPortable && hasLoneSurrogateEscape(text)) notPortable("surrogate", urn);
-  return { text, id, traceId, hasBigintMark };
+  return { text, id, traceId, hasBigintMark, hasLoneSurrogate: hasLoneSurrogateEscape(text) };
 }
 
 /** Escapes a string for JSON, without the enclosing quotes. */

@@ -1,6 +1,6 @@
 /**
- * Supports the warnings about messages that are valid JSON, but that the .NET SDK rejects: those
- * with deep nesting or a lone surrogate. The encoder checks for both. Contract: C68a.
+ * Supports the warnings about messages that are valid JSON, but that another SDK rejects: those
+ * with deep nesting, or with a lone surrogate that a publish lets through. Contract: C68a.
  *
  * @module
  */
@@ -15,11 +15,11 @@ export type Fault = "nesting" | "surrogate";
 
 const FAULT_DESCRIPTIONS: Readonly<Record<Fault, string>> = {
   nesting: `nests deeper than ${PORTABLE_NESTING} levels, so the .NET SDK cannot read it`,
-  surrogate: "contains a lone surrogate (such as half of an emoji cut by slice()), so the .NET " +
-    "SDK cannot read it",
+  surrogate: "contains a lone surrogate (such as half of an emoji cut by slice()), so the Python " +
+    "and .NET SDKs reject it, and so does Redis's zset layout; repair the text with toWellFormed()",
 };
 
-/** Called by the encoder when a new message is not portable. */
+/** Called when a new message is not portable. */
 export type PortabilityFaultListener = (fault: Fault, urn: string) => void;
 
 /** Creates a callback that warns once per kind of fault, naming the first message that has it. */

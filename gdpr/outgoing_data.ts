@@ -74,7 +74,7 @@ function fromBody({ bytes, toChange }: EditableBody, root: PayloadPosition): Out
         return { start, end, json: JSON.stringify(ciphertexts[index]) };
       });
       const change = toChange(replaceSpans(bytes, replacements));
-      // Copying the change has the data encoded again, and the encoder warns of a lone surrogate.
+      // Copying the change has the data encoded again, and the encoder notes a lone surrogate.
       return ciphertexts.every((text) => text.isWellFormed()) ? change : { ...change };
     },
   };

@@ -30,6 +30,8 @@ import type {
  * @internal
  */
 export interface RowFormat {
+  /** True to warn of a lone surrogate instead of refusing it, as for a job. */
+  readonly allowsLoneSurrogate?: boolean;
   /** Returns the queue and key of a row that is reserved before its message is ready. */
   placeOf(): { readonly queue: string; readonly key: OutboxDetails["key"] };
   encode(message: NewMessage): AllowUndefined<OutboxDetails> & { body: string; queue: string };
@@ -170,6 +172,7 @@ export class Outbox {
       message,
       data,
       options,
+      format.allowsLoneSurrogate,
     );
     // If the save has not started, a schema or plugin may still be running. A synchronous SQLite
     // transaction would end before the save, so reserve a placeholder row for `save` to fill in.
@@ -245,9 +248,10 @@ export class Outbox {
     message: Message,
     data: unknown,
     options: PublishOptions | undefined,
+    allowsLoneSurrogate: boolean = false,
   ): Promise<string> {
     const leavesProcess = !(this.#store instanceof InMemoryOutboxStore);
-    const storeWrite: StoreWrite = Object.assign(write, { leavesProcess });
+    const storeWrite: StoreWrite = Object.assign(write, { leavesProcess, allowsLoneSurrogate });
     return this.#bq.internals.publishInto(storeWrite, message, data, options);
   }
 

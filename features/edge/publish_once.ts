@@ -9,6 +9,7 @@ import { encodeNew } from "../../core/encode.ts";
 import { sanitizeHeaders } from "../../core/headers.ts";
 import { assertWithinLimits, DEFAULT_LIMITS } from "../../core/limits.ts";
 import { warnOnceEach } from "../../core/portable.ts";
+import { checkLoneSurrogates } from "../../core/surrogate_check.ts";
 import {
   PUBLISH_CHECKS,
   type PublishOptions,
@@ -20,7 +21,7 @@ import { assertCanDelay, cancelableUnsupportedError } from "../../transports/kit
 import type { Transport } from "../../transports/kit/transport.ts";
 
 const warn = (message: string): void => console.warn(`BabelQueue: ${message}`);
-/** Warns once per kind of payload value that is not portable, such as a lone surrogate. */
+/** Warns once per kind of payload value that is not portable, such as deep nesting. */
 const warnNotPortable = /* @__PURE__ */ warnOnceEach(warn);
 
 /**
@@ -57,7 +58,7 @@ export async function publishOnce(
   const { queue = "default", timeoutMs = 30_000, key, headers } = checkedOptions;
   if (checkedOptions.cancelable) throw cancelableUnsupportedError(queue, transport);
   const clock = systemClock;
-  const { body, id } = encodeNew(urn, data, {
+  const { body, id, hasLoneSurrogate } = encodeNew(urn, data, {
     ...checkedOptions,
     queue,
     nowMs: clock.now(),
@@ -71,6 +72,7 @@ export async function publishOnce(
     ...(key !== undefined && { key }),
   } as const;
   assertWithinLimits(queue, body, DEFAULT_LIMITS);
+  if (hasLoneSurrogate) checkLoneSurrogates(body, warnNotPortable);
   if (headers) transport.checkHeaders?.(queue, message.headers);
   if (message.delayMs > 0) assertCanDelay(queue, message.delayMs, transport);
   return await withTimeout(timeoutMs, clock, checkedOptions.signal, async (signal) => {

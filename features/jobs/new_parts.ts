@@ -55,6 +55,7 @@ export class PartBuilder {
       prepared = { ...encoded, trace: activeContext() };
       return Promise.resolve();
     };
+    capture.allowsLoneSurrogate = true;
     await this.#client.publishInto(capture, message, data, options);
     if (prepared !== undefined) return prepared;
     throw new BabelQueueError(

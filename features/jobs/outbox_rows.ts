@@ -69,6 +69,7 @@ export function writeRow(
   const format = {
     placeOf: () => ({ queue: JOB_ROW_QUEUE, key: options.messageId }),
     encode: (encoded: NewMessage) => encodeRow(encoded, restart, clock.now()),
+    allowsLoneSurrogate: true,
   };
   return outbox["~publishAs"](format, transaction, message, data, options);
 }

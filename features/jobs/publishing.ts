@@ -120,6 +120,7 @@ export class JobPublisher {
       pendingSend.begin(this.#records.refOf(encoded.id, job.version!), timers);
       return "send";
     };
+    storeJob.allowsLoneSurrogate = true;
     try {
       const id = await this.#client.publishInto(storeJob, message, data, options);
       const cleanup = pendingSend.confirm();

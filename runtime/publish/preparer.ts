@@ -1,7 +1,7 @@
 /**
  * Turns the arguments of a publish into a message that is ready to send. `Publisher` calls it
  * before the plugins, to encode the envelope and to check the data against its schema and its
- * encryption marks, and again after them, to check the message's size and headers.
+ * encryption marks, and again after them, to check the message's size, text and headers.
  *
  * @module
  */
@@ -14,6 +14,7 @@ import { BabelQueueError, type PublishResult } from "../../core/errors.ts";
 import { sanitizeHeaders } from "../../core/headers.ts";
 import { assertWithinLimits, type BodyLimits, publishLimitsOf } from "../../core/limits.ts";
 import { copyAsParsed } from "../../core/parsed_copy.ts";
+import { checkLoneSurrogates } from "../../core/surrogate_check.ts";
 import { asError } from "../../core/thrown.ts";
 import { checkOptions, plainName, refuseOption, text } from "../../internal/util/option_checks.ts";
 import { assertCanDelay, cancelableUnsupportedError } from "../../transports/kit/rules.ts";
@@ -202,7 +203,7 @@ export class Preparer {
     assertNameFits("trace id", options.traceId);
     assertNoTimestamp(options, this.#env.clock);
     const { createdAtMs = this.#env.clock.now() } = options;
-    const { body, id, traceId, hasBigintMark } = encodeNew(urn, data as object, {
+    const { body, id, traceId, hasBigintMark, hasLoneSurrogate } = encodeNew(urn, data as object, {
       queue,
       nowMs: createdAtMs,
       memo: this.#encodeMemo,
@@ -220,16 +221,31 @@ export class Preparer {
       canonical: true,
       ...(options.cancelable && { cancelId: id }),
     };
-    return { queue, outgoing, id, urn, traceId, createdAtMs, hasBigintMark, options };
+    return {
+      queue,
+      outgoing,
+      id,
+      urn,
+      traceId,
+      createdAtMs,
+      hasBigintMark,
+      options,
+      mayHaveLoneSurrogate: hasLoneSurrogate,
+    };
   }
 
   /**
    * Returns a new message, or throws if a worker would not accept its body or the broker would not
-   * carry its headers. It must run after the plugins, which may shrink the body or add headers.
+   * carry its headers. It must run after the plugins, which may change the body or add headers.
+   *
+   * @param allowsLoneSurrogate True to warn of a lone surrogate instead of refusing it.
    */
-  checkNew(message: Prepared): Prepared {
+  checkNew(message: Prepared, allowsLoneSurrogate?: boolean): Prepared {
     const { queue, outgoing: { body, headers } } = message;
     assertWithinLimits(queue, body, this.#limits);
+    if (message.mayHaveLoneSurrogate) {
+      checkLoneSurrogates(body, this.#warnings.warnNotPortable, allowsLoneSurrogate);
+    }
     assertKeyAndHeadersFit(message.outgoing);
     if (headers) this.#env.transport.checkHeaders?.(queue, headers);
     return message;
@@ -259,9 +275,10 @@ export class Preparer {
   }
 
   /** Returns a message as the plugins have left it, and applies `checkNew` to it. */
-  prepareAfterPlugins(message: PublishMessage): Prepared {
+  prepareAfterPlugins(message: PublishMessage, allowsLoneSurrogate?: boolean): Prepared {
     return this.checkNew(
       message.toPrepared(this.#createOutgoing.bind(this), this.#warnings.warnNotPortable),
+      allowsLoneSurrogate,
     );
   }
 

@@ -50,6 +50,8 @@ export interface Prepared {
   readonly queue: string;
   readonly outgoing: Publishable;
   readonly id: string;
+  /** True if the encoder saw a lone surrogate. A plugin may have encrypted it since. */
+  readonly mayHaveLoneSurrogate?: boolean;
 }
 
 /** A newly encoded message, with the inputs needed to encode it again. */
@@ -184,7 +186,9 @@ export class PublishMessage implements PublishContext {
     const reusedBody = this.#mustReencode
       ? undefined
       : withTraceId(this.#body, this.#encoded, traceId);
-    const body = reusedBody ?? encodeNew(urn, this.data, {
+    const reused = reusedBody &&
+      { body: reusedBody, hasLoneSurrogate: this.#encoded.mayHaveLoneSurrogate === true };
+    const { body, hasLoneSurrogate } = reused ?? encodeNew(urn, this.data, {
       queue,
       nowMs: createdAtMs,
       traceId,
@@ -195,7 +199,7 @@ export class PublishMessage implements PublishContext {
       // `data` cannot tell whether the body needs the mark. Keep the original body's choice. If that
       // body had no long integer, leave it to the encoder, which marks a `bigint` that a plugin added.
       hasBigintMark: mayHoldLongInteger(originalOutgoing.body) ? hasBigintMark : undefined,
-    }).body;
+    });
     const options = {
       delayMs,
       ...(headers === NO_HEADERS ? {} : { headers }),
@@ -212,6 +216,7 @@ export class PublishMessage implements PublishContext {
       queue,
       id,
       outgoing: { ...createOutgoing(queue, body, options), canonical: true, ...timerFields },
+      mayHaveLoneSurrogate: hasLoneSurrogate,
     };
   }
 }

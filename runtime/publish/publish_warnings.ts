@@ -18,7 +18,7 @@ interface WarningEnvironment {
 /** Emits the warnings of one `Publisher`, and remembers which it has emitted. */
 export class PublishWarnings {
   readonly #env: WarningEnvironment;
-  /** Warns of valid JSON that the .NET SDK cannot read. */
+  /** Warns of valid JSON that another SDK cannot read. */
   readonly warnNotPortable: PortabilityFaultListener = warnOnceEach((message) =>
     this.#env.hub.emit({ level: "warn", type: "warning", code: "notPortable", message })
   );

@@ -88,6 +88,11 @@ export interface StoreWrite {
   (message: NewMessage): Promise<void | "unsent" | "send">;
   /** True for a write to a database. Marked fields then need encryption even on `memory()`. */
   readonly leavesProcess?: boolean;
+  /**
+   * True to warn of a lone surrogate instead of refusing it. Jobs set this, because only this
+   * library runs them, and their parts often cut a text into pieces.
+   */
+  readonly allowsLoneSurrogate?: boolean;
 }
 
 /** The parts of its client that a publisher uses. */
@@ -157,7 +162,10 @@ export class Publisher {
         if (result!.status !== "confirmed") throw result!.error;
         return result!.id;
       }
-      const { queue, outgoing, id } = this.#preparer.checkNew(encoded);
+      const { queue, outgoing, id } = this.#preparer.checkNew(
+        encoded,
+        writeToStore?.allowsLoneSurrogate,
+      );
       if (writeToStore && await store(writeToStore, encoded, encoded) !== "send") return id;
       const outcomes = await this.#send(queue, [outgoing], deadline);
       throwUnlessConfirmed(outcomes[0]!, queue);
@@ -258,7 +266,7 @@ export class Publisher {
     const pluginResults = publishAll(
       plugins,
       messages.map((message) => new PublishMessage(message, deadline.calledOff)),
-      (message) => this.#preparer.prepareAfterPlugins(message),
+      (message) => this.#preparer.prepareAfterPlugins(message, writeToStore?.allowsLoneSurrogate),
       (batch) => {
         // If `sendResults` is set, the publish was called off while a plugin held it up. The caller
         // already has its error, and may have rolled back the transaction that the store uses.

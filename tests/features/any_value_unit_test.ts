@@ -89,6 +89,12 @@ function isLossy(value: unknown): boolean {
   return typeof value === "object" && value !== null && Object.values(value).some(isLossy);
 }
 
+function hasLoneSurrogate(value: unknown): boolean {
+  if (typeof value === "string") return !value.isWellFormed();
+  return typeof value === "object" && value !== null &&
+    Object.entries(value).flat().some(hasLoneSurrogate);
+}
+
 /** Replaces each number with the digits that it prints, and each object with its entries. */
 function comparable(value: unknown): unknown {
   if (typeof value === "number" || typeof value === "bigint") return { digits: `${value}` };
@@ -210,6 +216,14 @@ const ROUTES: Record<
   },
 };
 
+/** The other routes refuse a lone surrogate, because another SDK may read their messages. */
+const ROUTES_FOR_LONE_SURROGATES: ReadonlySet<string> = new Set([
+  "an encrypted publish",
+  "an envelope from the codec",
+  "a job's data",
+  "a job's result",
+]);
+
 for (const [name, route] of Object.entries(ROUTES)) {
   test(`${name} delivers any value unchanged, or refuses it if it is lossy`, () =>
     fc.assert(
@@ -219,7 +233,9 @@ for (const [name, route] of Object.entries(ROUTES)) {
         const bq = new BabelQueue(memory(), options);
         try {
           const arrival = route(bq, value, clock);
-          if (isLossy(value)) return await assert.rejects(arrival, { code: "invalid_data" });
+          const isRefused = isLossy(value) ||
+            (hasLoneSurrogate(value) && !ROUTES_FOR_LONE_SURROGATES.has(name));
+          if (isRefused) return await assert.rejects(arrival, { code: "invalid_data" });
           assert.deepEqual(comparable(await arrival), comparable(value));
           assertKeepsLongBigints(await arrival, value);
         } finally {

@@ -30,6 +30,7 @@ async function publishWith(plugins: Plugin[], payloads: object[]): Promise<strin
   const outcomes: string[] = [];
   await withClient({}, async ({ bq, transport }) => {
     for (const plugin of plugins) bq.use(plugin);
+    await bq.connect();
     for (const data of payloads) {
       await bq.publish(URN, data).catch((error) => outcomes.push(error.message));
     }

@@ -102,6 +102,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "scan.ts",
     "splice.ts",
     "stored_limits.ts",
+    "surrogate_check.ts",
     "text.ts",
     "shorten.ts",
     "thrown.ts",

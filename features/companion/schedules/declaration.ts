@@ -323,8 +323,10 @@ export class Declaration {
     };
     const messageId = tickId(name, nextAtMs ?? 0);
     const meta = { ...options.meta, ...tickMeta(name, messageId, overlap) };
+    // An older release may have stored this schedule with a lone surrogate, and then the first review
+    // need not encode a tick. A refusal after `schedule()` has resolved would stop the schedule.
     await this.#client.publishInto(
-      write,
+      Object.assign(write, { allowsLoneSurrogate: !this.#isFirstReview }),
       message,
       data,
       { ...options, meta, messageId },

@@ -1,9 +1,9 @@
 /**
  * Tests the `notPortable` warning (`core/portable.ts`).
  *
- * The .NET SDK cannot read a message that nests deeper than 64 levels, or that has a _lone
- * surrogate_: half of a UTF-16 pair. Such a message is still sent, with one warning for each kind
- * of fault. Contract: C68a.
+ * The .NET SDK cannot read a message that nests deeper than 64 levels, or whose trace id has a
+ * _lone surrogate_: half of a UTF-16 pair. Such a message is still sent, with one warning for each
+ * kind of fault. `lone_surrogates_test.ts` covers the other fields. Contract: C68a.
  *
  * @module
  * @level unit
@@ -24,7 +24,7 @@ function nested(levels: number): object {
 
 const LONE_SURROGATE = "📦".slice(0, 1);
 const NESTING_WARNING = /nests deeper than 64 levels, so the \.NET SDK/;
-const SURROGATE_WARNING = /lone surrogate.*the \.NET SDK/;
+const SURROGATE_WARNING = /lone surrogate.*the Python and \.NET SDKs/;
 
 const PAYLOADS: readonly { name: string; data: object; warning: RegExp | null }[] = [
   { name: "64 levels", data: nested(64), warning: null },
@@ -50,16 +50,6 @@ const PAYLOADS: readonly { name: string; data: object; warning: RegExp | null }[
     data: { text: "📦 \\ud83d\n" },
     warning: null,
   },
-  {
-    name: "a lone high surrogate in a value",
-    data: { text: LONE_SURROGATE },
-    warning: SURROGATE_WARNING,
-  },
-  {
-    name: "a lone low surrogate in a key",
-    data: { ["📦".slice(1)]: 1 },
-    warning: SURROGATE_WARNING,
-  },
 ];
 
 for (const { name, data, warning } of PAYLOADS) {
@@ -74,11 +64,10 @@ for (const { name, data, warning } of PAYLOADS) {
     }));
 }
 
-test("deep nesting in meta and a lone surrogate from a plugin each get their own warning", () =>
+test("deep nesting in meta and a lone surrogate in a trace id each get their own warning", () =>
   withClient({}, async ({ bq, seen }) => {
     await bq.publish(URN, {}, { meta: { tree: nested(66) } });
-    bq.use({ name: "cut", publish: (_, next) => next({ data: { text: LONE_SURROGATE } }) });
-    await bq.publish(URN, {});
+    await bq.publish(URN, {}, { traceId: LONE_SURROGATE });
     const [first, second] = seen.of("warning");
     assert.match(first!.message, NESTING_WARNING);
     assert.match(second!.message, SURROGATE_WARNING);
@@ -90,15 +79,15 @@ test("publish() rejects more than 1,000 levels, without a warning", () =>
     assert.deepEqual(seen.of("warning"), []);
   }));
 
-test("two publishOnce() calls with a lone surrogate log one console warning", async () => {
+test("two publishOnce() calls with deep nesting log one console warning", async () => {
   const { warn } = console;
   const lines: string[] = [];
   console.warn = (line) => void lines.push(line);
   try {
-    for (const text of [LONE_SURROGATE, LONE_SURROGATE]) await publishOnce(memory(), URN, { text });
+    for (const data of [nested(65), nested(65)]) await publishOnce(memory(), URN, data);
   } finally {
     console.warn = warn;
   }
   assert.equal(lines.length, 1);
-  assert.match(lines[0]!, SURROGATE_WARNING);
+  assert.match(lines[0]!, NESTING_WARNING);
 });

@@ -90,7 +90,7 @@ function modelTest(
     const bytes = (length: number): Uint8Array => {
       const tokens = new Uint8Array(length);
       const view = new DataView(tokens.buffer);
-      for (let offset = 0; offset < length; offset += 16) view.setUint32(offset + 12, nextToken++);
+      for (let offset = 0; offset < length; offset += 12) view.setUint32(offset + 8, nextToken++);
       return tokens;
     };
     await loadScripts();

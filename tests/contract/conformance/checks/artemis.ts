@@ -104,7 +104,7 @@ async function assertWorkerSettlesGated(
   const writesFail = member(value, "dlq_write") === "fails";
   if (writesFail) await fixture.forbidDead();
   const { bq, seen } = fixture.client(gatedOptions(value));
-  if (writesFail) {
+  if (writesFail && value["dead_letter"] === "on") {
     // The worker keeps the messages that it cannot dead-letter until it is closed.
     const run = bq.run();
     await eventually(() => seen.of("writeFailed").length >= bodies.length);

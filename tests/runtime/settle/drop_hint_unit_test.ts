@@ -3,7 +3,7 @@
  * contract's reason and the trace id. Contract: G56.
  *
  * @module
- * @level short
+ * @level unit
  */
 
 import assert from "node:assert/strict";

@@ -82,7 +82,6 @@ export class Outbox {
     }
     this.#bq = bq;
     this.#store = store;
-    bq.internals.uses.outbox = true;
   }
 
   /**

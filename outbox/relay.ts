@@ -153,7 +153,6 @@ export class OutboxRelay {
     }
     this.#timer = new SharedTimer(clock);
     this.#untimedStore = leasingStore;
-    bq.internals.uses.outbox = true;
     this.#store = this.#createTimedStore();
     this.#batchPublisher = new BatchPublisher(
       bq.internals,

@@ -46,7 +46,6 @@ export function createInternals(parts: ClientParts, registration: Registration):
     backOff: (ms, signal) => connection.backOff(ms, signal),
     deadLetterQueueOf: (name) => deadLetterQueueOf(name, transport.policy, options),
     emit: parts.emit,
-    uses: parts.uses,
     assertPushable(): void {
       assertPushable(options);
       pool.assertSharesRates(options);

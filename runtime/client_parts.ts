@@ -16,7 +16,6 @@ import { Deadlines } from "../internal/util/deadlines.ts";
 import type { Transport } from "../transports/kit/transport.ts";
 import { type BabelQueueEvent, EventHub } from "./api/events.ts";
 import { obstacleToFairness } from "./api/flow_options.ts";
-import type { ClientInternals } from "./api/internals.ts";
 import type { ResolvedOptions } from "./api/options.ts";
 import { Router } from "./api/router.ts";
 import type { ScheduleTarget } from "./api/summary.ts";
@@ -42,7 +41,6 @@ export interface ClientParts extends InspectionDeps {
   readonly companion: CompanionSlot | undefined;
   /** The schedules that this client has declared, by name. */
   readonly schedules: Map<string, ScheduleTarget>;
-  readonly uses: ClientInternals["uses"];
   /** Delivers an event to the hub. */
   readonly emit: (event: BabelQueueEvent) => void;
   /** Returns the topic or address that feeds a queue, if it has one. */
@@ -58,14 +56,12 @@ export function createClientParts(transport: Transport, options: ResolvedOptions
   const router = new Router(options.retry);
   const deadlines = new Deadlines(clock);
   const connection = new Connection(transport, clock, random, hub);
-  const uses = { outbox: false };
   const companion = options.companion
     ? companionSlot(options.companion, {
       transport,
       clock,
       closing: connection.closing,
       storesCauses: options.deadLetterStack,
-      uses,
       emit,
       connect: (signal) => connection.ready(signal),
     })
@@ -111,7 +107,6 @@ export function createClientParts(transport: Transport, options: ResolvedOptions
     runner,
     pool,
     schedules,
-    uses,
     emit,
     sourceOf,
   };

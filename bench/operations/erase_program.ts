@@ -7,14 +7,16 @@
 
 import process from "node:process";
 import { Writable } from "node:stream";
+import { fileURLToPath } from "node:url";
 import "@bq/redis";
 import { run } from "../../cli/run.ts";
 
 const [url, customer] = process.argv.slice(2) as [string, string];
 const args = ["erase", "--where", `data.customer:${customer}`, "--url", url, "--companion", url];
+const config = fileURLToPath(new URL("./erase_config.ts", import.meta.url));
 const silent = new Writable({ write: (_chunk, _encoding, done) => done() });
 const startedAtMs = performance.now();
-process.exitCode = await run([...args, "--yes"], {
+process.exitCode = await run([...args, "--config", config, "--yes"], {
   stdin: process.stdin,
   stdout: silent,
   stderr: silent,

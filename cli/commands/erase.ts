@@ -23,15 +23,18 @@ import { reportDryRun, reportErasure, showErasurePlan } from "../steps/erasure_o
 import { withProgress } from "../steps/progress.ts";
 import { checkCanAsk, dryRunOption, yesOption } from "../steps/writer.ts";
 import { examples } from "../terminal/arguments.ts";
+import { UsageError } from "../terminal/exit.ts";
 import { receiveOption, whereOption } from "../terminal/selection.ts";
 import { shellWord } from "../text/shell.ts";
 
 const NAME_THE_COMPANION = "Pass --companion or set BQ_COMPANION. If the workers have no " +
   "companion, set 'options: { companion: false }' in bq.config.ts.";
 
+const FILTER_TERM = /^-?(?:data\..*|urn)[:=~]/;
+
 /** Registers `erase`. */
 export function addErase(program: CommandUnknownOpts, session: Session): void {
-  const filterHelp = `the customer's exact id, such as ${shellWord("data.customer:4711")}`;
+  const filterHelp = `the customer's exact id, such as ${shellWord("data.customer=4711")}`;
   program.command("erase")
     .description("remove one customer's messages, timers, schedules, jobs and outbox rows")
     .argument("[queues...]", "default: the config's queues, or all that the broker lists")
@@ -42,14 +45,15 @@ export function addErase(program: CommandUnknownOpts, session: Session): void {
     .addHelpText(
       "after",
       examples(
-        "bq erase --where 'data.customer:4711'",
-        "bq erase mail exports --where 'data.customer:4711' --dry-run",
+        "bq erase --where 'data.customer=4711'",
+        "bq erase mail exports --where 'data.customer=4711' --dry-run",
       ),
     )
     .action(async (names, options) => {
       checkCanAsk(session, options);
       const { where, yes, dryRun } = options;
       const { signal } = session.io;
+      await refuseTermAsQueue(session, names);
       const outbox = await session.outbox();
       const { queues } = await session.queues(names);
       // The companion is never guessed, because a wrong one is empty and would look erased.
@@ -69,7 +73,6 @@ export function addErase(program: CommandUnknownOpts, session: Session): void {
         plan: explainMissingCompanion(session, bq, plan),
         where,
         queues,
-        hasOutbox: outbox !== undefined,
         dryRun: dryRun ?? false,
         asks: !yes && !dryRun,
       };
@@ -79,6 +82,17 @@ export function addErase(program: CommandUnknownOpts, session: Session): void {
       const report = await applyWithProgress(session, plan);
       reportErasure(session, proposal, explainMissingCompanion(session, bq, report));
     });
+}
+
+/** Without quotes, a filter's later terms become queues, and its first matches other customers. */
+async function refuseTermAsQueue(session: Session, names: readonly string[]): Promise<void> {
+  const { queues: configured = [] } = await session.queues();
+  const term = names.find((name) => FILTER_TERM.test(name) && !configured.includes(name));
+  if (term === undefined) return;
+  throw new UsageError(
+    `Cannot erase: the queue '${term}' looks like a term of the filter. Put the whole filter in ` +
+      "quotes. If it is a queue, add it to 'queues' in bq.config.ts.",
+  );
 }
 
 function applyWithProgress(session: Session, plan: ErasurePlan): Promise<ErasureReport> {

@@ -65,7 +65,7 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
         ...options,
         ...queueScope,
         application,
-        outbox: await outboxOf(session),
+        outbox: await outboxOf(session) || undefined,
         label,
         metricsToken,
         guessesCompanion,

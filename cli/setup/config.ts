@@ -50,8 +50,11 @@ export interface Config {
    * side effects. Workers verify the signature with `replayGuard`.
    */
   readonly bypass?: SignedBypassOptions;
-  /** The application's outbox store, where `erase` deletes rows and `serve` finds jobs. */
-  readonly outbox?: OutboxWriterStore;
+  /**
+   * The application's outbox store, where `erase` deletes rows and `serve` finds jobs, or `false`
+   * if there is no outbox. `erase` needs one of the two to exit with 0.
+   */
+  readonly outbox?: OutboxWriterStore | false;
   /** The application's plugins, in the order in which it uses them. */
   readonly plugins?: readonly (Plugin | Middleware)[];
 }
@@ -106,7 +109,10 @@ const CONFIG_CHECKS: Record<keyof Config, OptionCheck> = {
   schemas: mustBe("a schema provider, such as mapProvider(…)", hasMember("schemaFor")),
   cipher: mustBe("a cipher, such as new AesGcmCipher(key)", hasMember("decrypt")),
   bypass: mustBe("an object with 'keys'", hasMember("keys")),
-  outbox: mustBe("an outbox store, such as postgresStore(pool)", hasMember("save")),
+  outbox: mustBe(
+    "an outbox store, such as postgresStore(pool), or false",
+    (value) => value === false || hasMember("save")(value),
+  ),
   plugins: mustBe("a list of plugins", Array.isArray),
 };
 

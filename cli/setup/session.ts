@@ -147,13 +147,13 @@ export class Session {
   }
 
   /**
-   * Returns the config's outbox store, if any.
+   * Returns the config's outbox store, or `false` if the config rules an outbox out.
    *
    * @throws {UsageError} if the store belongs with a broker other than the one in use.
    */
   async outbox(): Promise<Config["outbox"]> {
     const { outbox, url, transport } = await this.config();
-    if (outbox === undefined) return undefined;
+    if (!outbox) return outbox;
     const inUse = (await this.unconnectedClient()).transport;
     if (await this.#isBrokerInUse(url ?? transport ?? this.io.env["BQ_URL"], inUse)) return outbox;
     throw new UsageError(

@@ -28,7 +28,6 @@ export interface ErasureProposal {
   readonly where: string;
   /** The queues that the command line or the config names. Undefined means all queues. */
   readonly queues: readonly string[] | undefined;
-  readonly hasOutbox: boolean;
   readonly dryRun: boolean;
   /** True if the user is asked to confirm the plan. */
   readonly asks: boolean;
@@ -131,20 +130,18 @@ function erasureJson(
   };
 }
 
-function verdictText({ queues, hasOutbox }: ErasureProposal, report: ErasureReport): string {
+function verdictText({ queues }: ErasureProposal, report: ErasureReport): string {
   if (chooseExitCode(report) !== EXIT.done) return "The erasure is incomplete.";
   const scope = queues ? ` for ${quotedList(queues)}` : "";
-  const exception = report.completeAtMs === null ? "" : ", apart from finished jobs";
-  // The command cannot know whether the application has an outbox.
-  return hasOutbox
-    ? `Nothing is left${scope}${exception}.`
-    : `Nothing is left${scope} outside an outbox${exception}. If you use one, set 'outbox' in ` +
-      "bq.config.ts and erase again.";
+  const exception = report.completeAtMs === null
+    ? ""
+    : ", apart from finished jobs and workers' reports";
+  return `Nothing is left${scope}${exception}.`;
 }
 
 function expiryText(completeAtMs: number): string {
-  return "A finished job does not show whose it is, so it is left to expire. " +
-    `The last one expires at ${utc(completeAtMs)} (${due(completeAtMs)}).`;
+  return "Finished jobs and workers' reports do not show whose data they have, so they are left " +
+    `to expire. The last one expires at ${utc(completeAtMs)} (${due(completeAtMs)}).`;
 }
 
 function countText({ kind, queue, count }: ErasureCount): string {

@@ -52,6 +52,7 @@ import type { Records, VersionedRecord } from "./record_store.ts";
 import { partsRunningError, waitForRedrivenParts } from "./redrive_wait.ts";
 import { Renewals } from "./renewals.ts";
 import { isNewJobAfterOldFailure, restartedRecord, restartIf } from "./restarting.ts";
+import { runningJobs } from "./running_jobs.ts";
 import { isForeignTo } from "./split_messages.ts";
 import { Splitter } from "./splitting.ts";
 import { StartReads } from "./start_reads.ts";
@@ -250,8 +251,10 @@ export class JobWorker {
     retries: RetryRules,
   ): Promise<void> {
     const stopPolling = run.startPolling();
+    runningJobs.add(ctx);
     const stopTracking = (): void => {
       stopPolling();
+      runningJobs.delete(ctx);
       ctx["~run"].saveProgress = undefined;
     };
     ctx["~run"].saveProgress = (isRequeued) => run.saveInterrupted(isRequeued);

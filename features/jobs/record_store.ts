@@ -97,6 +97,8 @@ export class Records {
    * follows a store that has moved away, but not an event loop that was busy.
    */
   roundTripMs = 0;
+  /** False if the owner calls `removeExpired` itself. */
+  sweepsAfterWrites = true;
   /** Unset for a tool, which sends its timers itself so that it can report the outcome. */
   readonly sending: SendingWrites | undefined;
   readonly #recordQueue: string;
@@ -314,7 +316,7 @@ export class Records {
     for (const timer of swap.timers.slice(1)) releaser.stored(timer);
     for (const listener of jobs.listeners.get(id) ?? []) listener();
     // An edge function that only publishes is short-lived, so it leaves the sweep to workers.
-    if (this.runsJobs || !this.link.isAtEdge) this.sweep();
+    if (this.sweepsAfterWrites && (this.runsJobs || !this.link.isAtEdge)) this.sweep();
     return { record, version };
   }
 
@@ -378,11 +380,13 @@ export class Records {
     if (this.clock.elapsed() - this.#lastSweepAtMs < SWEEP_INTERVAL_MS) return;
     this.#lastSweepAtMs = this.clock.elapsed();
     // A failure is harmless: reads ignore expired records, and a later sweep finds them.
-    this.#removeExpired().catch(() => this.#sweepSize = CAUTIOUS_SWEEP_RECORDS);
+    this.removeExpired().catch(() => this.#sweepSize = CAUTIOUS_SWEEP_RECORDS);
   }
 
-  async #removeExpired(): Promise<void> {
+  /** Removes all expired records. `stopSignal` takes effect between batches. */
+  async removeExpired(stopSignal?: AbortSignal): Promise<void> {
     while (!this.link.host.closing.aborted) {
+      stopSignal?.throwIfAborted();
       const nowMs = this.now();
       // A claim returns due entries, and hides them from other sweeps until `untilMs`.
       const claim = {

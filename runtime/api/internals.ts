@@ -106,12 +106,6 @@ export interface ClientInternals {
    * @internal
    */
   startJobRows?: JobRowStarter;
-  /**
-   * An `Outbox` or its relay sets `outbox`, so that an erasure knows that there are rows to search.
-   *
-   * @internal
-   */
-  readonly uses: { outbox: boolean };
   /** Returns the plugins that `use` has added, in order. */
   plugins(): readonly Plugin[];
   /** Returns the queues named by the message definitions that have handlers. */

@@ -43,8 +43,6 @@ export interface CompanionHost {
   readonly closing: AbortSignal;
   /** True if the causes of errors may be stored (`deadLetter.stack`). They can contain secrets. */
   readonly storesCauses?: boolean | undefined;
-  /** Says whether the client has an outbox, which its workers report. */
-  readonly uses?: { readonly outbox: boolean };
   emit(event: BabelQueueEvent): void;
   /** Resolves when the transport is open. */
   connect(signal: AbortSignal): Promise<void>;

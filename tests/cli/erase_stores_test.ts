@@ -160,7 +160,7 @@ async function assertErasesStores(database?: Database): Promise<void> {
       .filter((line) => line.includes(canaryOf(customer))).sort();
   const erase = (flag: string) =>
     runBq(["erase", "--where", "data.customer:4711", "--json", flag], {
-      cwd: folderWithConfig(database ? { outbox: database.outbox } : {}),
+      cwd: folderWithConfig({ outbox: database?.outbox ?? false }),
       env: { BQ_URL: url, BQ_COMPANION: database?.url ?? url },
     });
   const ownLines = await linesOf(4711);
@@ -192,10 +192,37 @@ for (const queues of [[], ["mail"]]) {
     await bq.publish(MAIL, { customer: 4711 }, { queue: "mail" }).finally(() => bq.close());
     const eraseOn = (BQ_URL: string) =>
       runBq(["erase", ...queues, "--where", "data.customer:4711", "--yes"], {
+        cwd: folderWithConfig({ outbox: false }),
         env: { BQ_URL, BQ_COMPANION: url },
       });
     assert.match(assertExitCode(await eraseOn(url), 3).stderr, /^error: .*use layout=zset/m);
     assert.match(assertExitCode(await eraseOn(`${url}?layout=zset`)).stdout, /^Erased 1 item\./);
+  }, { ignore });
+}
+
+const QUEUE_NAMES = [
+  { what: "a mistyped name", queue: "mial", gap: /queue 'mial': .* data in 'mail'/ },
+  { what: "a mistyped queue of timers", queue: "remidners", gap: /data in 'reminders'/ },
+  { what: "a wildcard", queue: "*", gap: /queue '\*': the broker has no such queue/ },
+  { what: "an empty queue whose name is similar to another customer's", queue: "exports" },
+];
+
+for (const { what, queue, gap } of QUEUE_NAMES) {
+  test(`erase on Redis exits with ${gap ? 3 : 0} for ${what}, and removes nothing`, async () => {
+    const { url } = broker();
+    await emptyRedis();
+    const bq = new BabelQueue(redis(url), { companion: true });
+    await bq.publish(MAIL, { customer: 4711 }, { queue: "mail" });
+    await bq.publish(MAIL, { customer: 4711 }, { queue: "reminders", delayMs: HOUR_MS });
+    await bq.publish(MAIL, { customer: 8 }, { queue: "reports" });
+    await bq.close();
+
+    const ran = await runBq(["erase", queue, "--where", "data.customer=4711", "--yes"], {
+      cwd: folderWithConfig({ outbox: false }),
+      env: { BQ_URL: url, BQ_COMPANION: url },
+    });
+    assert.match(assertExitCode(ran, gap ? 3 : 0).stdout, /^Erased 0 items\./);
+    if (gap) assert.match(ran.stderr, gap);
   }, { ignore });
 }
 

@@ -18,7 +18,6 @@ import { test } from "../fixtures/harness.ts";
 import { assertExitCode, valuesIn } from "./command.ts";
 import { ORDER, Shop } from "./shop.ts";
 
-const OUTBOX_HINT = "If you use one, set 'outbox' in bq.config.ts and erase again.\n";
 const ERASE = "erase --where data.customer:4711";
 const TERMINAL = { columns: 120, env: { TERM: "dumb" } };
 
@@ -28,7 +27,7 @@ class ShopWithCustomers extends Shop {
 
   constructor(config: Config = {}) {
     const companionStore = new MemoryCompanionStore();
-    super({ options: { companion: defineCompanion(companionStore) }, ...config });
+    super({ options: { companion: defineCompanion(companionStore) }, outbox: false, ...config });
     this.companionStore = companionStore;
   }
 
@@ -71,7 +70,7 @@ test("erase shows its plan, and erases only after a yes", async () => {
   await shop.assertCustomers([4711, 47110]);
 
   const { stdout } = assertExitCode(await shop.bq(ERASE, { ...TERMINAL, stdin: "y\n" }));
-  assert.equal(stdout, "Erased 2 items. Nothing is left outside an outbox. " + OUTBOX_HINT);
+  assert.equal(stdout, "Erased 2 items. Nothing is left.\n");
   await shop.assertCustomers([47110]);
 });
 
@@ -84,6 +83,12 @@ test("erase draws its progress on a terminal", async () => {
 const REFUSALS = [
   { what: "no filter", line: "erase --yes", error: /required option .*--where/ },
   { what: "a wildcard", line: "erase --where data.customer:47* --yes", error: /exact/ },
+  {
+    what: "a filter of two terms without quotes",
+    line: "erase orders --where data.customer:4711 data.shop:7 --yes",
+    error: /'data\.shop:7' looks like a term/,
+  },
+  { what: "a URN as a queue", line: `${ERASE} urn:orders:* --yes`, error: /looks like a term/ },
   { what: "no terminal to ask on", line: ERASE, error: /pass --yes, or --dry-run/ },
 ];
 
@@ -112,7 +117,7 @@ for (const flag of ["--yes", "--dry-run"]) {
 test("erase exits with 0 for a customer who has no data", async () => {
   const shop = await ShopWithCustomers.create();
   const { stdout } = assertExitCode(await shop.bq("erase --where data.customer:9 --yes"));
-  assert.equal(stdout, "Erased 0 items. Nothing is left outside an outbox. " + OUTBOX_HINT);
+  assert.equal(stdout, "Erased 0 items. Nothing is left.\n");
 });
 
 test("erase prints when the last finished job expires, in words and as JSON", async () => {
@@ -129,7 +134,7 @@ test("erase prints when the last finished job expires, in words and as JSON", as
   const [report] = valuesIn(assertExitCode(await shop.bq(`${ERASE} --yes --json`)));
   assert.equal(report.completeAtMs, finishedAtMs + keepMs);
   const { stdout } = assertExitCode(await shop.bq(`${ERASE} --yes`));
-  assert.match(stdout, /Nothing is left outside an outbox, apart from finished jobs\./);
+  assert.match(stdout, /Nothing is left, apart from finished jobs and workers' reports\./);
   const expiry = new Date(report.completeAtMs).toISOString().replace(/\.\d+/, "");
   assert.ok(stdout.includes(`expires at ${expiry}`), stdout);
 });
@@ -153,9 +158,22 @@ test("erase keeps to the config's queues, and says so", async () => {
   const { stdout } = await shop.bq(`${ERASE} --yes`);
   assert.equal(
     stdout,
-    "Erased 0 items. Nothing is left for 'mail' outside an outbox. " + OUTBOX_HINT,
+    "Erased 0 items. Nothing is left for 'mail'.\n",
   );
   await shop.assertCustomers([4711, 47110]);
+});
+
+test("erase accepts a queue that looks like a term if the config names it", async () => {
+  const shop = await ShopWithCustomers.create({ queues: ["urn:mail"] });
+  await shop.withClient((bq) => bq.publish(ORDER, { customer: 4711 }, { queue: "urn:mail" }));
+  const { stdout } = assertExitCode(await shop.bq(`${ERASE} urn:mail --yes`));
+  assert.equal(stdout, "Erased 1 item. Nothing is left for 'urn:mail'.\n");
+});
+
+test("erase exits with 3 if the config does not set 'outbox'", async () => {
+  const shop = new Shop({ options: { companion: false } });
+  const { stderr } = assertExitCode(await shop.bq(`${ERASE} --yes`), 3);
+  assert.match(stderr, /^error: the outbox: .*Set 'outbox' to its store, or to false/m);
 });
 
 test("erase deletes the customer's rows from the config's outbox", async () => {

@@ -120,6 +120,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "record_store.ts",
     "redriving.ts",
     "retrying.ts",
+    "running_jobs.ts",
     "sealed.ts",
     "split_messages.ts",
   ],

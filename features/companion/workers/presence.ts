@@ -185,7 +185,6 @@ export class Presence {
       scope: this.#names.scope,
       sinceMs: this.#startedAtMs,
       seenAtMs: nowMs,
-      ...(this.#host.uses?.outbox && { hasOutbox: true }),
       queues: [...this.#workers].map(([worker, entry]) => this.#describeQueue(worker, entry)),
     };
   }

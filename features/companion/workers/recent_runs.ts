@@ -13,6 +13,7 @@ import { requestedDelayMs } from "../../../runtime/delivery/decide.ts";
 import { LimitedError } from "../../../runtime/delivery/limited_error.ts";
 import { causeText, errorText } from "./error_text.ts";
 import { ReleasedUrns } from "./released_urns.ts";
+import { KEPT_MS } from "../store/store.ts";
 import { DUE_MEMBER } from "../timers/timer.ts";
 import {
   byLatestFailure,
@@ -145,7 +146,11 @@ export class RecentRuns {
     const deferred = this.#deferredUrns.report(nowMs, unixMs - nowMs);
     const decay = 0.5 ** (Math.max(0, nowMs - this.#reportedAtMs) / FAILURE_HALF_LIFE_MS);
     this.#reportedAtMs = nowMs;
-    for (const stats of this.#statsByUrn.values()) stats.failures *= decay;
+    for (const stats of this.#statsByUrn.values()) {
+      stats.failures *= decay;
+      // An error may quote personal data, and an erasure relies on this limit.
+      if (stats.lastError && nowMs - stats.lastError.atMs >= KEPT_MS) delete stats.lastError;
+    }
     if (this.#lastFirstAttempt) {
       this.#lastQueueWaitMs = queueWaitMs(this.#lastFirstAttempt, unixMs - nowMs);
     }

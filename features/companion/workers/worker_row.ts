@@ -38,7 +38,7 @@ export interface UrnWork {
    * @internal
    */
   readonly handledAtMs?: number;
-  /** The last failure, if there was one. */
+  /** The last failure, if there was one in the last day. */
   readonly lastError?: {
     /** The first 300 characters of the error's message, redacted as in a dead letter. */
     readonly message: string;
@@ -181,12 +181,6 @@ export interface WorkerRow {
   readonly sinceMs: number;
   /** When this row was written, in Unix milliseconds. */
   readonly seenAtMs: number;
-  /**
-   * True if the client has an outbox or a relay, so that an erasure must search it.
-   *
-   * @internal
-   */
-  readonly hasOutbox?: true;
   /** The queues that the client consumes. */
   readonly queues: readonly WorkerQueue[];
 }

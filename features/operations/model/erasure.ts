@@ -11,7 +11,7 @@ import type { Location } from "./location.ts";
 /** Options of {@linkcode planErase}. */
 export interface EraseOptions {
   /**
-   * The filter that identifies the customer, such as `data.customer:4711`. It needs at least one
+   * The filter that identifies the customer, such as `data.customer=4711`. It needs at least one
    * exact `data.*` term, and may also have `urn:` terms.
    */
   readonly where: string;
@@ -22,11 +22,12 @@ export interface EraseOptions {
    */
   readonly queues?: readonly string[] | undefined;
   /**
-   * The outbox store whose rows are erased too, from `@bq/core/outbox`.
+   * The outbox store whose rows are erased too, from `@bq/core/outbox`, or `false` if you have no
+   * outbox. Without either, the erasure reports a gap.
    *
    * @default {undefined}
    */
-  readonly outbox?: OutboxWriterStore | undefined;
+  readonly outbox?: OutboxWriterStore | false | undefined;
   /**
    * Aborts the planning.
    *
@@ -68,9 +69,10 @@ export interface ErasureGap {
   /** The queue that the gap concerns, if there is one. */
   readonly queue: string | null;
   /**
-   * - `wrongField`: the filter's field is missing or encrypted, or the id is in another field.
+   * - `wrongField`: the filter's field is missing or encrypted, or the id is in another field or
+   *   spelled differently.
    * - `shared`: the data belongs to another customer too.
-   * - `hidden`: the place could not be searched completely.
+   * - `hidden`: the place could not be searched completely, or a queue is misnamed.
    * - `held`: a worker, a relay or another operator holds the data.
    * - `notRemovable`: the broker cannot remove the data without harm to other messages.
    * - `keptLong`: a finished job's record expires in more than 30 days.
@@ -109,8 +111,8 @@ export interface ErasureSummary {
   /** Everything that stays or could not be seen. */
   readonly gaps: readonly ErasureGap[];
   /**
-   * When the last finished job with a result, progress or error expires, in Unix milliseconds. Its
-   * message is gone, so nothing shows whose it is. Null if there is no such job.
+   * When the data that shows no owner will have expired, in Unix milliseconds: the results, progress
+   * and errors of finished jobs, and the errors and keys in workers' reports. Null if there is none.
    */
   readonly completeAtMs: number | null;
 }
@@ -131,7 +133,8 @@ export interface ErasurePlan extends ErasureSummary {
    * Searches and removes until nothing is found. Call it even if `count` is 0. If it stops early,
    * it still resolves, and a new plan with the same filter finishes the work.
    *
-   * @throws {BabelQueueError} `invalid_option` for an invalid option, or on a second call.
+   * @throws {BabelQueueError} `invalid_option` for an invalid option, on a second call, or if
+   *   `signal` is the `ctx.signal` of a job that the erasure would cancel.
    */
   apply(options?: ApplyErasureOptions): Promise<ErasureReport>;
 }

@@ -30,7 +30,8 @@ test("a tag stored by 0.20.0 leads its own filter to the parts, and no other", a
     await bq.publish("urn:babel:exports:build", { page: 1 }, { queue: "photos", messageId });
     await bq.publish("urn:babel:exports:build", { customer: 9 });
     assert.equal((await planErase(bq, { where: "data.customer:8" })).count, 0);
-    const { counts, gaps } = await (await planErase(bq, { where: "data.customer=4711" })).apply();
+    const { counts, gaps } =
+      await (await planErase(bq, { where: "data.customer=4711", outbox: false })).apply();
     assert.deepEqual(counts, [{ kind: "messages", queue: "photos", count: 1 }]);
     assert.deepEqual(gaps, []);
   } finally {

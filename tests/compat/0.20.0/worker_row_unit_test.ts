@@ -2,7 +2,7 @@
  * Opens a worker's row with two fields that release 0.20.0 was the first to write:
  *
  * - `waits`: the worker has reached its rate limit, and the key `acme` is at its cap;
- * - `hasOutbox`.
+ * - `hasOutbox`, which readers ignore.
  *
  * The data file is frozen: never generate it again.
  *
@@ -13,7 +13,7 @@
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
-import { planErase, workers } from "@bq/core/operations";
+import { workers } from "@bq/core/operations";
 import { fakeClock } from "@bq/core/testing";
 import { test } from "../../fixtures/harness.ts";
 import rows from "./stored_worker_row.json" with { type: "json" };
@@ -42,12 +42,5 @@ test("a worker's row stored by 0.20.0 shows the limits that hold its messages ba
   assert.deepEqual(waits.rateLimits, [
     { max: 2, perMs: 3_600_000, hasCost: false, hasKey: false, isShared: false },
   ]);
-  await bq.close();
-});
-
-test("a worker's row stored by 0.20.0 shows an erasure that an outbox exists", async () => {
-  const bq = await openStored();
-  const { gaps } = await planErase(bq, { where: "data.customer:4711" });
-  assert.deepEqual(gaps.map(({ place }) => place), ["the outbox"]);
   await bq.close();
 });

@@ -91,7 +91,11 @@ class Service {
     const { queue } = this;
     const transport = await this.#support.toolTransport?.(queue) ??
       this.#harness.transport({ leaseMs: 60_000 });
-    const cwd = folderWithConfig({ transport, options: { companion: this.#companion } });
+    const cwd = folderWithConfig({
+      transport,
+      outbox: false,
+      options: { companion: this.#companion },
+    });
     const ran = await runBq(
       ["erase", queue, "--where", `data.customer:${ADA}`, "--yes", "--json", "--timeout", "60"],
       { cwd },
@@ -188,7 +192,10 @@ async function assertErasesOneCustomer(service: Service, support: ErasureSupport
   await publishAll(failing, { fails: true });
   await service.work(async () => (await jobs.status("bob-failed-job"))?.state === "failed");
   await eventually(async () => {
-    assert.equal((await stats(bq, { queues: [queue] }))[0]!.deadLetters, failing.length);
+    assert.equal(
+      (await stats(bq, { queues: [queue] }))[0]!.deadLetters,
+      failing.length,
+    );
   }, WAIT);
   await publishAll(["bob-1", "ada-waiting", "bob-2", "ada-job", "bob-job", "bob-3"]);
   for (const label of ["ada-timer", "bob-timer"]) {
@@ -242,7 +249,11 @@ export async function assertNoGapWithoutDeadLetterQueue(
   const bq = new BabelQueue(transport, { companion: memoryCompanion(), deadLetter, onEvent() {} });
   try {
     await assert.rejects(bq.size(deadLetter.queue));
-    const { gaps } = await planErase(bq, { where: `data.customer:${ADA}`, queues: [queue] });
+    const { gaps } = await planErase(bq, {
+      where: `data.customer:${ADA}`,
+      queues: [queue],
+      outbox: false,
+    });
     assert.deepEqual(gaps, []);
   } finally {
     await bq.close();

@@ -164,7 +164,11 @@ test(
       await bq.stop();
       await running;
 
-      const plan = await planErase(bq, { where: "data.customer:4711", queues: [queue] });
+      const plan = await planErase(bq, {
+        where: "data.customer:4711",
+        queues: [queue],
+        outbox: false,
+      });
       const { counts, gaps } = await plan.apply();
       assert.deepEqual({ counts, gaps }, {
         counts: [{ kind: "deadLetters", queue: subQueue, count: 1 }, {

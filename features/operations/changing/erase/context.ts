@@ -8,7 +8,12 @@ import { catchRejection } from "../../../../core/thrown.ts";
 import type { OutboxWriterStore } from "../../../../outbox/mod.ts";
 import type { BabelQueue } from "../../../../runtime/babel_queue.ts";
 import type { Records } from "../../../jobs/record_store.ts";
-import type { ApplyErasureOptions, ErasureCount, ErasureKind } from "../../model/erasure.ts";
+import type {
+  ApplyErasureOptions,
+  ErasureCount,
+  ErasureGap,
+  ErasureKind,
+} from "../../model/erasure.ts";
 import type { Customer } from "./customer.ts";
 import type { FieldChecks } from "./field_checks.ts";
 
@@ -17,9 +22,10 @@ export interface Erasure {
   readonly customer: Customer;
   readonly fieldChecks: FieldChecks;
   readonly queues: readonly string[] | undefined;
-  readonly outbox: OutboxWriterStore | undefined;
-  /** What the searches so far have learned. The job or worker that showed it may be gone since. */
-  readonly known: { usesOutbox: boolean };
+  /** False if the application has no outbox, and undefined if the caller has not said. */
+  readonly outbox: OutboxWriterStore | false | undefined;
+  /** The gaps for wrong names in `queues`. Only the plan checks the names. */
+  readonly nameGaps: ErasureGap[];
   /** Undefined without a companion. */
   readonly records: Records | undefined;
   readonly tracker: Tracker;

@@ -32,6 +32,11 @@ export interface FieldReading {
   readonly encryptedPath: string | undefined;
 }
 
+interface FieldIds {
+  readonly field: string;
+  readonly ids: readonly string[];
+}
+
 /** What a script produces if its variable for the id is not set. */
 const MISSING_IDS = ["", "undefined", "null", "NaN"];
 
@@ -39,6 +44,8 @@ export class Customer {
   /** A digest of the filter, which marks the records of the customer's jobs during an erasure. */
   readonly tag: string;
   readonly fields: readonly Condition[];
+  /** The fields for which the filter accepts several ids. */
+  readonly idLists: readonly FieldIds[];
   readonly #urns: readonly Condition[];
 
   /** @throws {BabelQueueError} `invalid_option` if the filter could match several customers. */
@@ -49,6 +56,11 @@ export class Customer {
     this.fields = conditions.filter(({ term }) => term.field === "data");
     this.#urns = conditions.filter(({ term }) => term.field === "urn");
     if (this.fields.length === 0) throw refusal("it has no 'data.*' term");
+    const termsByPath = Map.groupBy(
+      this.fields.map(({ term }) => term),
+      ({ path }) => JSON.stringify(path),
+    );
+    this.idLists = [...termsByPath.values()].map(commonIdsOf).filter(({ ids }) => ids.length > 1);
     const termTexts = terms.map(({ field, path, negated, values }) =>
       JSON.stringify([field, path, negated, values.toSorted()])
     );
@@ -89,6 +101,14 @@ export function fieldNameOf({ field, path }: FilterTerm): string {
   return [field, ...path].join(".");
 }
 
+/** Returns the ids that all terms for one field accept, and throws if there is none. */
+function commonIdsOf(terms: readonly FilterTerm[]): FieldIds {
+  const field = fieldNameOf(terms[0]!);
+  const ids = terms.map(({ values }) => new Set(values)).reduce((a, b) => a.intersection(b));
+  if (ids.size === 0) throw refusal(`its terms for '${field}' share no id, but all must match`);
+  return { field, ids: [...ids] };
+}
+
 function assertExact(term: FilterTerm): void {
   const { field, path, negated, operator, values } = term;
   if (field === "urn") return;
@@ -105,6 +125,6 @@ function assertExact(term: FilterTerm): void {
 }
 
 function refusal(cause: string): BabelQueueError {
-  const cure = "Give the customer's exact id, as in 'data.customer:4711'";
+  const cure = "Give the customer's exact id, as in 'data.customer=4711'";
   return new BabelQueueError("invalid_option", `Cannot erase by this filter: ${cause}. ${cure}`);
 }

@@ -1,21 +1,25 @@
 /**
  * Notices when an erasure's filter cannot see the customer's id, so that a mistyped or encrypted
- * field does not look like a customer without data.
+ * field, or another spelling of the id, does not look like a customer without data.
  *
  * @module
  */
 
 import { decodeUtf8Lossy } from "../../../../core/text.ts";
-import type { Condition } from "../../filter/term.ts";
+import { type Condition, valuesAtPath } from "../../filter/term.ts";
 import type { ErasureGap } from "../../model/erasure.ts";
 import type { ParsedMessage } from "../../model/message.ts";
 import { type Customer, fieldNameOf, type FieldReading, isPlainValue } from "./customer.ts";
 import { limitGaps, queueGap } from "./gaps.ts";
 
+const UUID = /^[\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}$/i;
+const INVISIBLE_CHARACTERS = /[\p{Default_Ignorable_Code_Point}\p{Cc}]/gu;
+
 /** The checks of one erasure. A field that an earlier search has seen stays known to exist. */
 export class FieldChecks {
   readonly #customer: Customer;
   readonly #unseenFields: Set<Condition>;
+  readonly #normalIdsByField: Map<Condition, Set<string>> = new Map();
   /** The gaps that single messages have caused in the current search, by place and text. */
   readonly #messageGaps: Map<string, ErasureGap> = new Map();
   /** Where a message has the id, although the filter's field has another value. */
@@ -28,6 +32,9 @@ export class FieldChecks {
   constructor(customer: Customer) {
     this.#customer = customer;
     this.#unseenFields = new Set(customer.fields);
+    for (const field of customer.fields) {
+      this.#normalIdsByField.set(field, new Set(field.term.values.map(normalizeId)));
+    }
   }
 
   startSearch(): void {
@@ -51,6 +58,11 @@ export class FieldChecks {
     if (!this.#customer.hasUrnOf(message)) return;
     this.#hasSeenUrn = true;
     if (unmatched.length === 0) return;
+    if (unmatched.every(({ condition }) => this.#hasRespelledId(data, condition))) {
+      const text = "some messages spell the id differently, such as in capitals or with zeros";
+      const nextStep = "If they are the customer's, erase by the id that 'bq peek' shows too.";
+      return this.#add(queueGap(message.queue, "wrongField", text, nextStep));
+    }
     // The filter misses this message. Its field has another id, is encrypted, or has no id.
     if (unmatched.some(({ hasOtherId }) => hasOtherId)) {
       if (!this.#hasSeenCustomer) this.#rivalPath ??= findRelatedPaths(data, unmatched);
@@ -90,6 +102,12 @@ export class FieldChecks {
     return [...filterGaps, ...limitGaps([...this.#messageGaps.values()])];
   }
 
+  #hasRespelledId(data: unknown, field: Condition): boolean {
+    const normalIds = this.#normalIdsByField.get(field)!;
+    return valuesAtPath(data, field.term.path)
+      .some((value) => isPlainValue(value) && normalIds.has(normalizeId(String(value))));
+  }
+
   /** A filter cannot match a body that is invalid or too large, so look at its text. */
   #checkUnreadable({ queue, stored }: ParsedMessage): void {
     const body = decodeUtf8Lossy(stored.body);
@@ -105,6 +123,16 @@ export class FieldChecks {
   #add(gap: ErasureGap): void {
     this.#messageGaps.set(`${gap.place} ${gap.text}`, gap);
   }
+}
+
+/**
+ * Removes the differences that an id gains when it is copied between tools. Only UUIDs and email
+ * addresses lose their case, because other ids, such as `aB3x` and `Ab3x`, can differ in it alone.
+ */
+function normalizeId(id: string): string {
+  const text = id.replace(INVISIBLE_CHARACTERS, "").normalize("NFKC").trim();
+  if (/^\d+$/.test(text)) return text.replace(/^0+(?=\d)/, "");
+  return UUID.test(text) || text.includes("@") ? text.toLowerCase() : text;
 }
 
 /** Names a related field for each reading, or returns undefined if one has none. */

@@ -37,8 +37,9 @@ export const OMITTED_OUTBOX: ErasureGap = {
   place: "the outbox",
   queue: null,
   reason: "hidden",
-  text: "the application uses one, but its store was not given",
-  nextStep: "Erase again with its store as 'outbox', in bq.config.ts or in planErase's options.",
+  text: "it was not searched, because 'outbox' is not set",
+  nextStep: "Set 'outbox' to its store, or to false if you have none, in bq.config.ts or in " +
+    "planErase's options.",
 };
 
 export function queueGap(

@@ -106,7 +106,8 @@ export class MessageSearch {
 
   async #searchOutbox(): Promise<void> {
     const { bq, outbox, tracker } = this.#erasure;
-    for await (const page of outbox?.allRows?.() ?? []) {
+    if (!outbox) return;
+    for await (const page of outbox.allRows?.() ?? []) {
       for (const row of page) {
         tracker.noteExamined("the outbox");
         const isJobRow = row.queue === JOB_ROW_QUEUE && row.body.startsWith("[");

@@ -5,11 +5,14 @@
  * @module
  */
 
+import { BabelQueueError } from "../../../../core/errors.ts";
 import { asError } from "../../../../core/thrown.ts";
 import { sleep } from "../../../../internal/util/timeouts.ts";
+import { jobIdOfSignal } from "../../../jobs/running_jobs.ts";
 import type { ErasureGap, ErasureReport } from "../../model/erasure.ts";
 import type { Erasure } from "./context.ts";
 import { jobGap, limitGaps, UNSEARCHABLE_OUTBOX } from "./gaps.ts";
+import { jobsOf } from "./job_trees.ts";
 import { Removal } from "./removal.ts";
 import { countsOf, type Survey, survey } from "./survey.ts";
 
@@ -19,6 +22,9 @@ const FIRST_WAIT_MS = 250;
 const MAX_WAIT_MS = 2_000;
 
 type Outcome = Pick<ErasureReport, "gaps" | "completeAtMs">;
+
+/** The only error that `apply` throws during its passes. A job could overlook one in a report. */
+class OwnJobError extends BabelQueueError {}
 
 /** @param planned What the plan has found. The report has that if no search finishes. */
 export async function runPasses(erasure: Erasure, planned: Outcome): Promise<ErasureReport> {
@@ -33,11 +39,13 @@ export async function runPasses(erasure: Erasure, planned: Outcome): Promise<Era
   });
   try {
     tracker.signal?.throwIfAborted();
-    // Expired records keep their data until a sweep, and no worker may be running.
-    records?.sweep();
     for (let isFinished = false; !isFinished;) isFinished = await runPass(erasure, removal, state);
+    // Expired records keep their data until a sweep, and no worker may be running. The sweep comes
+    // last, so that its failure spares no message, and it covers records that expired meanwhile.
+    await records?.removeExpired(tracker.signal);
     return { ...report(), stopped: false };
   } catch (error) {
+    if (error instanceof OwnJobError) throw error;
     const stopped = tracker.signal?.aborted === true;
     const isOwnAbort = stopped && error === tracker.signal!.reason;
     return { ...report(), stopped, ...(!isOwnAbort && { error: asError(error) }) };
@@ -66,6 +74,7 @@ async function runPass(
     return true;
   }
   state.wasClean = isClean;
+  assertSparesCaller(found, tracker.signal);
   await removal.remove(found);
   if (found.isWaiting) {
     const waitMs = Math.min(FIRST_WAIT_MS * 2 ** (tracker.pass - 1), MAX_WAIT_MS);
@@ -73,6 +82,17 @@ async function runPass(
   }
   tracker.signal?.throwIfAborted();
   return false;
+}
+
+/** A job that cancelled itself would abort its own erasure, and would never be retried. */
+function assertSparesCaller({ trees }: Survey, signal: AbortSignal | undefined): void {
+  const callerId = signal && jobIdOfSignal(signal);
+  if (callerId === undefined || !trees.flatMap(jobsOf).some(({ id }) => id === callerId)) return;
+  throw new OwnJobError(
+    "invalid_option",
+    `Cannot erase by this filter: it would cancel the job '${callerId}', which runs the erasure. ` +
+      "Add '-urn:…' to the filter, for the URN of that job and of any parent",
+  );
 }
 
 function remainingGaps(found: Survey): ErasureGap[] {

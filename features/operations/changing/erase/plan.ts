@@ -28,6 +28,7 @@ import { type Erasure, Tracker } from "./context.ts";
 import { Customer } from "./customer.ts";
 import { FieldChecks } from "./field_checks.ts";
 import { runPasses } from "./passes.ts";
+import { misnamedQueueGaps } from "./queue_names.ts";
 import { countsOf, survey } from "./survey.ts";
 
 const someQueues: OptionCheck = (name, value) => {
@@ -35,8 +36,12 @@ const someQueues: OptionCheck = (name, value) => {
   if ((value as string[]).length === 0) refuseOption(name, value, "at least one queue name");
 };
 
+const storeOrFalse: OptionCheck = (name, value) => {
+  if (value !== false) outboxStore(name, value);
+};
+
 const APPLY_CHECKS = { signal: abortSignal, onProgress: callable };
-const PLAN_CHECKS = { ...APPLY_CHECKS, where: text, queues: someQueues, outbox: outboxStore };
+const PLAN_CHECKS = { ...APPLY_CHECKS, where: text, queues: someQueues, outbox: storeOrFalse };
 
 /**
  * Plans to remove one customer's messages, dead letters, timers, schedules and outbox rows, and to
@@ -60,7 +65,7 @@ const PLAN_CHECKS = { ...APPLY_CHECKS, where: text, queues: someQueues, outbox: 
  *
  * const bq = new BabelQueue(memory(), { companion: true });
  * for (const customer of [4711, 8]) await bq.publish("urn:babel:mail:send", { customer });
- * const plan = await planErase(bq, { where: "data.customer:4711" });
+ * const plan = await planErase(bq, { where: "data.customer=4711", outbox: false });
  * const { done, gaps } = await plan.apply();
  * assert.deepEqual({ done, gaps }, { done: 1, gaps: [] });
  * await bq.close();
@@ -70,16 +75,20 @@ export async function planErase(bq: BabelQueue, options: EraseOptions): Promise<
   const { where, queues, outbox, ...reporting } = checkOptions(options ?? {}, PLAN_CHECKS);
   text("where", where);
   const customer = new Customer(where);
+  const records = hasCompanion(bq) ? new Records(await linkOf(bq)) : undefined;
+  // The erasure awaits its own sweep, from which one in the background would hide records.
+  if (records) records.sweepsAfterWrites = false;
   const erasure: Erasure = {
     bq,
     customer,
     fieldChecks: new FieldChecks(customer),
     queues,
     outbox,
-    known: { usesOutbox: false },
-    records: hasCompanion(bq) ? new Records(await linkOf(bq)) : undefined,
+    nameGaps: [],
+    records,
     tracker: new Tracker(reporting),
   };
+  erasure.nameGaps.push(...await misnamedQueueGaps(erasure));
   const found = await survey(erasure);
   const { gaps, completeAtMs } = found;
   const counts = countsOf(found);
@@ -104,15 +113,17 @@ export async function planErase(bq: BabelQueue, options: EraseOptions): Promise<
   };
 }
 
-function notesOf({ bq, queues, outbox }: Erasure, counts: readonly ErasureCount[]): string[] {
+function notesOf({ bq, customer, queues }: Erasure, counts: readonly ErasureCount[]): string[] {
   const has = (kind: ErasureCount["kind"]): boolean => counts.some((count) => count.kind === kind);
   return [
+    ...customer.idLists.map(({ field, ids }) =>
+      `The filter lists ${ids.length} ids in ${field}, and each is erased: '${ids.join("', '")}'.`
+    ),
     counts.length > 0 && "No copy of the data is kept.",
     has("jobs") && "The jobs are cancelled, and lose their results, progress and errors.",
     has("schedules") && "An instance that declares one of the schedules again recreates it.",
     !removesInPlace(bq.transport) && !isLog(bq) &&
     "The other messages of a dead-letter queue may be republished to its end, in order.",
     queues && "Only the named queues are searched, and those of the customer's jobs and parts.",
-    !outbox && "No outbox is searched, because none is configured.",
   ].filter((note) => typeof note === "string");
 }

@@ -1,7 +1,6 @@
 /**
  * Reads every job record for an erasure, a page at a time. It finds the records that have the
- * erasure's tag, the time at which the other finished jobs will have expired, and whether any job
- * came through an outbox.
+ * erasure's tag, and the time at which the other finished jobs will have expired.
  *
  * @module
  */
@@ -15,7 +14,6 @@ export interface RecordScan {
   readonly taggedIds: readonly string[];
   /** The record with a handler's data that expires last. */
   readonly lastToExpire: (Position & { readonly queue: string | null }) | undefined;
-  readonly hasOutboxJob: boolean;
 }
 
 /** @param erasedIds Jobs whose expiry does not count, because the erasure cleans them. */
@@ -26,7 +24,6 @@ export async function scanRecords(
 ): Promise<RecordScan> {
   const taggedIds: string[] = [];
   let lastToExpire: RecordScan["lastToExpire"];
-  let hasOutboxJob = false;
   let after: Position | undefined;
   const span = { fromMs: records.now(), untilMs: END_MS };
   // One `JobScan` has a budget, so continue with another until the records end.
@@ -36,7 +33,6 @@ export async function scanRecords(
       for (const { id, dueAtMs, record } of page) {
         tracker.noteExamined("the job records");
         after = { id, dueAtMs };
-        if (record?.spentRows?.length) hasOutboxJob = true;
         if (record?.erasure === customer.tag) taggedIds.push(id);
         else if (mayHoldFinishedData(record) && !erasedIds.has(id)) {
           lastToExpire = { id, dueAtMs, queue: record?.queue ?? null };
@@ -45,7 +41,7 @@ export async function scanRecords(
     }
     hasMore = scan.isTruncated;
   }
-  return { taggedIds, lastToExpire, hasOutboxJob };
+  return { taggedIds, lastToExpire };
 }
 
 export function hasHandlerData(record: Partial<JobRecord>): boolean {

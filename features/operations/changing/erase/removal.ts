@@ -72,8 +72,9 @@ export class Removal {
 
   async #deleteRows(rows: readonly Sighting[]): Promise<void> {
     const { outbox, tracker } = this.#erasure;
+    if (!outbox) return;
     for (const [queue, group] of Map.groupBy(rows, ({ traits }) => traits.queue)) {
-      const count = await outbox!.deleteUnclaimed!(group.map(({ handle }) => handle));
+      const count = await outbox.deleteUnclaimed!(group.map(({ handle }) => handle));
       tracker.removed.add("outboxRows", queue, count);
       tracker.report("the outbox");
     }

@@ -6,10 +6,10 @@
  */
 
 import { KEPT_MS } from "../../../companion/store/store.ts";
-import { reportsOf } from "../../../companion/workers/reports.ts";
+import { type Reports, reportsOf } from "../../../companion/workers/reports.ts";
 import type { Records } from "../../../jobs/record_store.ts";
 import type { ErasureGap } from "../../model/erasure.ts";
-import { workersIn } from "../../reading/workers.ts";
+import { keysOf, workersIn } from "../../reading/workers.ts";
 import { Counts, type Erasure } from "./context.ts";
 import { jobGap, limitGaps, NO_COMPANION, OMITTED_OUTBOX, UNSEARCHABLE_OUTBOX } from "./gaps.ts";
 import { type Job, jobsOf, JobTrees, type Tree } from "./job_trees.ts";
@@ -61,6 +61,7 @@ export async function survey(erasure: Erasure): Promise<Survey> {
     isWaiting: found.orphans.length > 0 ||
       left.some(({ traits: { status, owner } }) => status === "held" && owner !== "shared"),
     gaps: [
+      ...erasure.nameGaps,
       ...fieldChecks.gaps(),
       ...outboxGaps(erasure),
       ...leftMessageGaps(erasure.bq, left),
@@ -89,7 +90,7 @@ async function surveyJobs(
 ): Promise<JobFindings> {
   const jobs = new JobTrees(erasure, records);
   await jobs.addJobsOf(search.jobClues);
-  const { taggedIds, lastToExpire, hasOutboxJob } = await scanRecords(erasure, records, jobs);
+  const { taggedIds, lastToExpire } = await scanRecords(erasure, records, jobs);
   if (taggedIds.length > 0) erasure.fieldChecks.noteTag();
   await jobs.addTagged(taggedIds);
   const allTrees = jobs.list();
@@ -109,9 +110,7 @@ async function surveyJobs(
     allTrees,
     search.sightings.concat(jobSearch?.sightings ?? []),
   );
-  // The last row of a crashed worker counts too, because its outbox may still have rows.
   const reports = await reportsOf(records.link, KEPT_MS);
-  erasure.known.usesOutbox ||= hasOutboxJob || reports.all.some(({ hasOutbox }) => hasOutbox);
   const workers = workersIn(reports.live);
   const runningIds = new Set(workers.flatMap(({ running }) => running.map((run) => run.messageId)));
   // On a queue with a gap, a message that was not seen may still be there.
@@ -134,7 +133,7 @@ async function surveyJobs(
       ...limitGaps([...sharedGaps, ...runningGaps]),
       ...expiryGaps(lastToExpire, records.now()),
     ],
-    completeAtMs: lastToExpire?.dueAtMs ?? null,
+    completeAtMs: Math.max(lastToExpire?.dueAtMs ?? 0, expiryOfReports(reports)) || null,
   };
 }
 
@@ -181,9 +180,20 @@ function withQueuesOf(
   return [...new Set([...queues, ...jobQueues])];
 }
 
-function outboxGaps({ bq, outbox, known }: Erasure): ErasureGap[] {
-  if (outbox !== undefined) return outbox.allRows ? [] : [UNSEARCHABLE_OUTBOX];
-  return known.usesOutbox || bq.internals.uses.outbox ? [OMITTED_OUTBOX] : [];
+function outboxGaps({ outbox }: Erasure): ErasureGap[] {
+  if (outbox === undefined) return [OMITTED_OUTBOX];
+  return outbox === false || outbox.allRows ? [] : [UNSEARCHABLE_OUTBOX];
+}
+
+/**
+ * Returns when the errors and keys in the workers' reports will be gone, or 0 if there are none.
+ * A worker reports an error for a day. If it crashes then, its last report stays for another day.
+ * A live worker reports a key only while the key is busy.
+ */
+function expiryOfReports({ all, live, atMs }: Reports): number {
+  const hasError = workersIn(all).some(({ recent }) => recent.urns.some((urn) => urn.lastError));
+  const { keys, limitedKeys } = keysOf(workersIn(all.filter((row) => !live.includes(row))));
+  return hasError || keys || limitedKeys ? atMs + 2 * KEPT_MS : 0;
 }
 
 function expiryGaps(last: RecordScan["lastToExpire"], nowMs: number): ErasureGap[] {

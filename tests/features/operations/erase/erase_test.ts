@@ -69,7 +69,7 @@ for (const { name, ignore, createQueues } of BROKERS) {
     for (const customer of [4711, 8]) await publishEverything(fixture, customer);
     const [own, others] = [await find(secret(4711)), await find(secret(8))];
 
-    const plan = await planErase(bq, { where: WHERE });
+    const plan = await planErase(bq, { where: WHERE, outbox: false });
     assert.deepEqual(plan.counts.map(({ kind, queue, count }) => `${count} ${kind} ${queue}`), [
       "1 schedules digests",
       "1 timers albums",
@@ -113,7 +113,7 @@ for (const { name, ignore, createQueues } of BROKERS) {
           for (const customer of [4711, 8]) await publishEverything(fixture, customer);
           const others = await find(secret(8));
           const { bq } = fixture.client();
-          const plan = await planErase(bq, { where: WHERE });
+          const plan = await planErase(bq, { where: WHERE, outbox: false });
           let count = 0;
           fixture.intercept = async (call, method) => {
             if (skipsReads && READS.includes(method) && count <= failedAt) return await call();
@@ -152,7 +152,9 @@ for (const { name, ignore, createQueues } of BROKERS) {
     void worker.bq.run();
     await eventually(async () => (await f.jobs.status(id))?.state === "running");
 
-    assert.deepEqual(gapsOf(await planErase(f.bq, { where: WHERE })), ["held queue 'default'"]);
+    assert.deepEqual(gapsOf(await planErase(f.bq, { where: WHERE, outbox: false })), [
+      "held queue 'default'",
+    ]);
     assert.deepEqual(gapsOf(await f.erase()), []);
     assert.deepEqual(await f.find(secret(4711)), []);
   });

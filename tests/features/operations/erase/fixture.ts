@@ -79,7 +79,7 @@ export async function withClients(
     async erase(options) {
       const { bq } = client();
       try {
-        return await (await planErase(bq, { where: WHERE, ...options })).apply();
+        return await (await planErase(bq, { where: WHERE, outbox: false, ...options })).apply();
       } finally {
         await bq.close();
       }

@@ -10,9 +10,9 @@ import assert from "node:assert/strict";
 import { BabelQueue, type JsonObject, memory, MemoryStore } from "@bq/core";
 import { Jobs } from "@bq/core/jobs";
 import { type ErasureProgress, planDropTimers, planErase, searchTimers } from "@bq/core/operations";
-import { InMemoryOutboxStore, Outbox, OutboxRelay } from "@bq/core/outbox";
+import { InMemoryOutboxStore, Outbox } from "@bq/core/outbox";
 import { bytes } from "../../../fixtures/bytes.ts";
-import { eventually, test } from "../../../fixtures/harness.ts";
+import { test } from "../../../fixtures/harness.ts";
 import { bodiesOn, publishBodies, removeTransportFeatures } from "../records.ts";
 import {
   type Fixture,
@@ -47,6 +47,8 @@ for (
     "4711",
     "urn:mail:*",
     "data.customer:4711 age>1h",
+    "data.customer:4711 data.customer:8",
+    "data.customer:1,2 data.customer:2,3 data.customer:1,3",
   ]
 ) {
   testErasure(
@@ -101,6 +103,42 @@ const FIELD_CASES: readonly { what: string; where?: string; data: JsonObject[]; 
   { what: "empty queues", data: [] },
 ];
 
+const UUID = "3f2504e0-4f89-41d3-9a0c-0305e82c3301";
+const SPELLINGS = [
+  { what: "a UUID in capitals", stored: UUID, typed: UUID.toUpperCase(), isGap: true },
+  {
+    what: "an address in lower case",
+    stored: "Ann@a.example",
+    typed: "ann@a.example",
+    isGap: true,
+  },
+  { what: "a number without its zeros", stored: "004711", typed: "4711", isGap: true },
+  { what: "a number with extra zeros", stored: 4711, typed: "004711", isGap: true },
+  { what: "a decomposed accent", stored: "m\u00fcller", typed: "mu\u0308ller", isGap: true },
+  { what: "an invisible character", stored: "acme", typed: "acme\u200b", isGap: true },
+  { what: "an id without its outer spaces", stored: " acme ", typed: "acme", isGap: true },
+  { what: "a short id in another case", stored: "aB3x", typed: "Ab3x", isGap: false },
+  { what: "a number without its last zero", stored: "47110", typed: "4711", isGap: false },
+];
+
+for (const { what, stored, typed, isGap } of SPELLINGS) {
+  testErasure(`${what} removes nothing, and is ${isGap ? "a" : "no"} gap`, async (f) => {
+    await f.bq.publish(MAIL, { customer: stored });
+    const report = await f.erase({ where: `data.customer=${typed}` });
+    assert.equal(report.done, 0);
+    assert.deepEqual(gapsOf(report), isGap ? ["wrongField queue 'default'"] : []);
+  });
+}
+
+testErasure("a plan names each id of a list that all terms accept", async ({ bq }) => {
+  const listNotesOf = async (where: string): Promise<string[]> =>
+    (await planErase(bq, { where })).notes.filter((note) => note.includes("lists"));
+  assert.deepEqual(await listNotesOf("data.customer:4,711,9 data.customer:4,711"), [
+    "The filter lists 2 ids in data.customer, and each is erased: '4', '711'.",
+  ]);
+  assert.deepEqual(await listNotesOf("data.customer=4,711"), []);
+});
+
 for (const { what, where = WHERE, data, gap } of FIELD_CASES) {
   testErasure(`an erasure reports ${gap ? "a" : "no"} gap for ${what}`, async ({ bq, erase }) => {
     for (const payload of data) await bq.publish(MAIL, payload);
@@ -119,7 +157,7 @@ testErasure("an unreadable message with the id is a gap", async ({ bq, erase }) 
 test("an erasure without a companion removes messages, and names the companion", async () => {
   const bq = new BabelQueue(memory());
   await bq.publish(MAIL, { customer: 4711 });
-  const report = await (await planErase(bq, { where: WHERE })).apply();
+  const report = await (await planErase(bq, { where: WHERE, outbox: false })).apply();
   assert.equal(report.done, 1);
   assert.deepEqual(gapsOf(report), ["hidden the companion"]);
   await bq.close();
@@ -145,7 +183,7 @@ testErasure("without single removal, only dead letters are dropped", async (fixt
   const waiting = await bodiesOn(bq, "mail");
   removeTransportFeatures(bq, "peek", "remove");
 
-  const report = await (await planErase(bq, { where: WHERE })).apply();
+  const report = await (await planErase(bq, { where: WHERE, outbox: false })).apply();
   assert.deepEqual(report.counts, [{ kind: "deadLetters", queue: "work.dlq", count: 1 }]);
   assert.deepEqual(gapsOf(report), ["notRemovable queue 'mail'"]);
   assert.deepEqual(await bodiesOn(fixture.client().bq, "mail"), waiting);
@@ -160,7 +198,7 @@ for (
     const jobs = new Jobs(bq, { keepMs }).handle(JOB, () => "result");
     const id = await jobs.publish(JOB, { customer: 4711 });
     await bq.consume({ waitMs: 0 });
-    const report = await (await planErase(bq, { where: WHERE })).apply();
+    const report = await (await planErase(bq, { where: WHERE, outbox: false })).apply();
     assert.equal(report.completeAtMs, (await jobs.status(id))!.updatedAtMs + keepMs);
     assert.deepEqual(gapsOf(report), gaps);
   });
@@ -215,7 +253,7 @@ testErasure("a custom outbox store is a gap", async ({ erase }) => {
 
 testErasure("a signal stops an erasure, and a new plan finishes it", async (fixture) => {
   for (const customer of [4711, 8]) await publishEverything(fixture, customer);
-  const plan = await planErase(fixture.bq, { where: WHERE });
+  const plan = await planErase(fixture.bq, { where: WHERE, outbox: false });
   const controller = new AbortController();
   const onProgress = ({ done }: ErasureProgress): void => {
     if (done > 1) controller.abort();
@@ -241,73 +279,11 @@ testErasure("planDropTimers with 'refs' drops those timers, and not their parent
   assert.deepEqual((await list()).map(({ data }) => data!["name"]).sort(), ["other", "parent"]);
 });
 
-testErasure("an outbox that the client has, but the erasure lacks, is a gap", async ({ bq }) => {
-  const store = new InMemoryOutboxStore();
-  await new Outbox(bq, store).publish({}, MAIL, { customer: 4711 });
-
-  const partial = await (await planErase(bq, { where: WHERE })).apply();
-  assert.deepEqual(partial.gaps.map(({ place }) => place), ["the outbox"]);
-  const whole = await (await planErase(bq, { where: WHERE, outbox: store })).apply();
-  assert.deepEqual(whole.gaps, []);
-  assert.equal(store.pendingCount(), 0);
-});
-
-testErasure("a job that came through an outbox shows another client that one exists", async (f) => {
-  const store = new InMemoryOutboxStore();
-  const jobs = new Jobs(f.bq, { outbox: new Outbox(f.bq, store) });
-  await jobs.publish(JOB, { customer: 8 }, { transaction: {} });
-  await new OutboxRelay(f.bq, store).drain();
-  await jobs.publish(JOB, { customer: 4711 }, { transaction: {} });
-
-  assert.deepEqual(gapsOf(await f.erase()), ["hidden the outbox"]);
-  assert.equal(store.pendingCount(), 1);
-  assert.deepEqual(gapsOf(await f.erase({ outbox: store })), []);
-  assert.equal(store.pendingCount(), 0);
-});
-
-for (const [what, Class] of [["an outbox", Outbox], ["a relay", OutboxRelay]] as const) {
-  testErasure(`a worker whose client has ${what} shows that an outbox exists`, async (f) => {
-    const store = new InMemoryOutboxStore();
-    new Class(f.bq, store);
-    f.bq.handle(MAIL, () => {});
-    void f.bq.run();
-    await eventually(async () => (await f.store.workers(0)).length > 0);
-
-    assert.deepEqual(gapsOf(await f.erase()), ["hidden the outbox"]);
-    assert.deepEqual(gapsOf(await f.erase({ outbox: store })), []);
-  });
-}
-
-/** Starts a worker whose client has an outbox, and waits until it has written its row. */
-async function startOutboxWorker(f: Fixture): Promise<BabelQueue> {
-  const { bq } = f.client();
-  new Outbox(bq, new InMemoryOutboxStore());
-  bq.handle(MAIL, () => {});
-  void bq.run();
-  await eventually(async () => (await f.store.workers(0)).length > 0);
-  return bq;
-}
-
-testErasure("an omitted outbox stays a gap if its worker stops after the plan", async (f) => {
-  const worker = await startOutboxWorker(f);
-  const plan = await planErase(f.bq, { where: WHERE });
-  await worker.close();
-
-  assert.deepEqual(gapsOf(await plan.apply()), ["hidden the outbox"]);
-});
-
-testErasure("a worker that crashed an hour ago shows that an outbox exists", async (f) => {
-  const worker = await startOutboxWorker(f);
-  const [liveRow] = await f.store.workers(0);
-  await worker.close();
-  // A crash leaves the last row behind, whereas `close` deletes it.
-  const seenAtMs = Date.now() - HOUR;
-  const row = JSON.stringify({ ...JSON.parse(liveRow!), seenAtMs });
-  await f.store.report({ id: "crashed", row, nowMs: 0, untilMs: seenAtMs + 10_000, counts: [] });
-
-  const report = await f.erase();
+testErasure("an omitted outbox is a gap, and the messages are still removed", async (f) => {
+  await f.bq.publish(MAIL, { customer: 4711 });
+  const report = await f.erase({ outbox: undefined });
   assert.deepEqual(gapsOf(report), ["hidden the outbox"]);
-  assert.equal(report.passes, 1, "only a live worker calls for a second search");
+  assert.equal(report.done, 1);
 });
 
 testErasure("a custom outbox store is a gap, but leaves no tag on the erased jobs", async (f) => {

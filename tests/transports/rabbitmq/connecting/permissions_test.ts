@@ -122,7 +122,7 @@ it("an erasure does not exit with 0 if the user may not read the dead-letter que
   await admin.declare(`${queue}.dlq`);
   await admin.put(`${queue}.dlq`, SAMPLE_BODY);
   const url = await createUser({ read: `^${queue}(\\.delay\\..*)?$` });
-  const cwd = folderWithConfig({ url, options: { companion: false } });
+  const cwd = folderWithConfig({ url, outbox: false, options: { companion: false } });
   const ran = await runBq(["erase", queue, "--where", "data.customer:4711", "--yes"], { cwd });
   assert.notEqual(ran.code, 0, ran.stdout);
   assert.match(ran.stderr, /^error: .*\.dlq'/m);

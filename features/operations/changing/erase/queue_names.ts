@@ -1,0 +1,62 @@
+/**
+ * Notices when an erasure is given a wrong queue name, so that a mistyped name does not look like a
+ * queue without the customer's data.
+ *
+ * @module
+ */
+
+import { nearest } from "../../../../internal/util/nearest.ts";
+import { companionAdmin } from "../../../companion/admin.ts";
+import { removesInPlace } from "../../../redrive/source.ts";
+import type { ErasureGap } from "../../model/erasure.ts";
+import { tryOptionalQuery } from "../../model/location.ts";
+import { resolveQueues } from "../../reading/queues.ts";
+import { Survey } from "../../status/survey.ts";
+import type { Erasure } from "./context.ts";
+import { FieldChecks } from "./field_checks.ts";
+import { queueGap } from "./gaps.ts";
+import { MessageSearch } from "./message_search.ts";
+
+export async function misnamedQueueGaps(erasure: Erasure): Promise<ErasureGap[]> {
+  const { bq, queues, records, tracker: { signal } } = erasure;
+  if (queues === undefined) return [];
+  await bq.connect(signal && { signal });
+  const timerQueues = records ? await (await companionAdmin(bq)).queues() : [];
+  const survey = new Survey(bq, signal, timerQueues);
+  const gaps: ErasureGap[] = [];
+  let unnamedQueues: string[] | undefined;
+  for (const queue of new Set(queues)) {
+    const { absenceText, isMissing } = await survey.checkQueue(queue);
+    if (absenceText === undefined) continue;
+    const nextStep = "Correct the name, or leave it out.";
+    if (isMissing || queue.includes("*")) {
+      const hint = await survey.hintFor(queue);
+      gaps.push(queueGap(queue, "hidden", "the broker has no such queue", nextStep + hint));
+    } else if (removesInPlace(bq.transport)) {
+      // On Redis an empty queue has no key, so only data under a similar name shows a mistake.
+      unnamedQueues ??= [...timerQueues, ...await listQueues(erasure)]
+        .filter((name) => !queues.includes(name));
+      const similarName = nearest(queue, unnamedQueues);
+      if (similarName === undefined || !await hasCustomerData(erasure, similarName)) continue;
+      const text = `it is empty or misnamed, and the customer has data in '${similarName}'`;
+      gaps.push(queueGap(queue, "hidden", text, nextStep));
+    }
+  }
+  return gaps;
+}
+
+async function listQueues({ bq, tracker }: Erasure): Promise<string[]> {
+  const listed = await tryOptionalQuery(
+    bq,
+    tracker.signal,
+    (signal) => resolveQueues(bq, undefined, signal),
+  );
+  return listed?.pairs.map(({ queue }) => queue) ?? [];
+}
+
+async function hasCustomerData(erasure: Erasure, queue: string): Promise<boolean> {
+  // The messages of a queue that is not erased must not affect the erasure's own field checks.
+  const fieldChecks = new FieldChecks(erasure.customer);
+  const { sightings } = await new MessageSearch({ ...erasure, fieldChecks }, [queue]).run();
+  return sightings.length > 0;
+}

@@ -35,11 +35,20 @@ export function insertInto(table: string, expressions: string): string {
   return `INSERT INTO ${table} (${WRITTEN_COLUMNS}) VALUES (${expressions})`;
 }
 
-/** Extends a PostgreSQL INSERT so that it also wakes the relays and returns the row's id. */
+/**
+ * Extends a PostgreSQL INSERT so that it also wakes the relays and returns the row's id.
+ *
+ * A commit with NOTIFY holds a lock on the whole server until a synchronous standby has answered.
+ * So of the open transactions that began in the same 100 ms, only the one that gets an advisory
+ * lock notifies. With a single lock per table, a long transaction would mute every other writer.
+ * Locks with two keys cannot collide with an application's locks with one key.
+ */
 export function withNotify(insert: string, channel: string): string {
+  const startTenths = "mod(floor(date_part('epoch', now()) * 10)::bigint, 2147483648)::int";
+  const getsLock = `pg_try_advisory_xact_lock(hashtext('${channel}'), ${startTenths})`;
   // `pg_notify` returns `void`, which Prisma cannot read, hence the cast.
-  return `WITH written AS (${insert} RETURNING id) ` +
-    `SELECT ${DIALECTS.postgres.id} AS id, pg_notify('${channel}', '')::text FROM written`;
+  return `WITH written AS (${insert} RETURNING id) SELECT ${DIALECTS.postgres.id} AS id, ` +
+    `CASE WHEN ${getsLock} THEN pg_notify('${channel}', '')::text END AS pg_notify FROM written`;
 }
 
 /** Converts SQL with `?` placeholders to the database's own syntax, and to template tag strings. */

@@ -8,13 +8,14 @@
  * number of rows, whatever the size of the table and however stale the planner's statistics.
  *
  * A _parked_ row is one that a relay has given up on. With `parkedStopsKey`, it still blocks later
- * rows of its key.
+ * rows of its key, unless it is a job's row. That key is the job's id, which promises no order.
  *
  * @module
  */
 
 import type { SqlRow, SqlRunner } from "../internal/sql/mod.ts";
 import { queryStoreRows } from "../internal/sql/names.ts";
+import { JOB_ROW_QUEUE } from "../internal/util/job_row_queue.ts";
 import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
 import { checkRowFormat, indexNames, mysqlIndexes } from "./catalogue.ts";
 import { compareIds, readText, toRecord } from "./columns.ts";
@@ -121,14 +122,18 @@ export class Claims {
     const rows = await this.#prepareAndRun(() =>
       queryStoreRows(
         this.#db,
-        `SELECT ${this.#dialect.id} AS id, message_key, headers, last_error ` +
+        `SELECT ${this.#dialect.id} AS id, message_key, headers, last_error, status ` +
           `FROM ${this.#table.quoted}${this.#hints.key} ` +
           `WHERE queue = ? AND message_key = ? AND ${IS_UNPUBLISHED_SQL}`,
         [queue, key],
       )
     );
     // MySQL may ignore case and trailing spaces, so compare the keys again.
-    return rows.map((row) => ({ ...toRecord(row), lastError: readText(row["last_error"]) }))
+    return rows.map((row) => ({
+      ...toRecord(row),
+      lastError: readText(row["last_error"]),
+      isParked: readText(row["status"]) === "parked",
+    }))
       .filter((row) => row.key === key)
       .sort((a, b) => compareIds(a.id, b.id));
   }
@@ -313,7 +318,9 @@ export class Claims {
       ? `BETWEEN ${alias}.message_key AND ${alias}.message_key`
       : `= ${alias}.message_key`;
     const statusCondition = IS_UNPUBLISHED_SQL +
-      (includeParked ? "" : " AND status <> 'parked'");
+      (includeParked
+        ? ` AND (status <> 'parked' OR ${alias}.queue <> '${JOB_ROW_QUEUE}')`
+        : " AND status <> 'parked'");
     return `(SELECT ${column} AS found_id FROM ${this.#table.quoted} same_key${hint} ` +
       `WHERE queue = ${alias}.queue AND message_key ${sameKey} AND ${statusCondition}${condition} ` +
       `ORDER BY queue, message_key, ${keyHasStatus ? "status, " : ""}id LIMIT 1)`;

@@ -4,9 +4,9 @@
  *
  * An empty placeholder row is inserted immediately, so that it commits or rolls back with the
  * transaction. When the message is ready, the row is filled in if it still exists. Until then the
- * row is _parked_: relays skip it, it blocks later rows of its key (unless `parkedStopsKey` is
- * false), and it stays visible after a crash. Such a crash loses the message. After the commit, it
- * is also too late for an invalid message to roll back the caller's writes.
+ * row is _parked_: relays skip it, it blocks its key like any parked row, and it stays visible
+ * after a crash. Such a crash loses the message. After the commit, it is also too late for an
+ * invalid message to roll back the caller's writes.
  *
  * @module
  */

@@ -75,14 +75,15 @@ export interface SqlOutboxOptions extends OutboxTableOptions {
    */
   readonly keepPublishedMs?: number;
   /**
-   * If true, a parked row blocks later rows with the same key, to keep their order.
+   * If true, a parked row blocks later rows with the same key, to keep their order. A job's row
+   * never does.
    *
    * @default {true}
    */
   readonly parkedStopsKey?: boolean;
   /**
-   * If true, a write on PostgreSQL wakes the relays with `NOTIFY`. A store notifies at most every
-   * 10 ms, except that every statement from `outbox.statement` notifies.
+   * If true, a write on PostgreSQL wakes the relays with `NOTIFY`. Concurrent writes share a
+   * notification, so a row can wait for the next poll if another transaction is slow or rolls back.
    *
    * To be woken, the relay's store needs the database client itself, not a runner or an executor. A
    * `pg` pool must allow more than one connection. A relay on Neon's HTTP client only polls.
@@ -276,7 +277,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   ): Omit<OutboxStatement, "id"> {
     const { expressions, values } = buildRowValues(this.#dialectName, encoded, queue, details);
     const insert = insertInto(this.#tableName.quoted, expressions);
-    // The store cannot know when the statement will run, so it cannot throttle the notification.
+    // The store cannot know when the statement will run, so `WAKE_INTERVAL_MS` does not apply.
     const sql = this.#isNotifyEnabled ? withNotify(insert, this.#channel) : insert;
     return { ...formatStatement(this.#dialectName, sql), params: values };
   }

@@ -125,7 +125,10 @@ export type ListedRow = OutboxRecord & { readonly isClaimed: boolean };
  *
  * @internal
  */
-export type RowOfKey = Pick<OutboxDetails, "headers"> & { readonly lastError: string };
+export type RowOfKey = Pick<OutboxDetails, "headers"> & {
+  readonly lastError: string;
+  readonly isParked?: boolean;
+};
 
 /** A reserved row in a transaction. If the transaction is rolled back, `save` writes nothing. */
 export interface OutboxReservation {

@@ -11,10 +11,12 @@
 
 import { ConnectionError } from "../../core/errors.ts";
 import { Once } from "../../core/once.ts";
+import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import { JOB_ROW_QUEUE } from "../../internal/util/job_row_queue.ts";
 import { withTimeout } from "../../internal/util/timeouts.ts";
 import type { Outbox } from "../../outbox/mod.ts";
 import { eraseReplacedParts } from "./erasing.ts";
+import { takenIdError } from "./new_job.ts";
 import { isSpent, type JobRow, jobRowIn, wouldStart } from "./outbox_rows.ts";
 import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
 import type { Edit, Records, VersionedRecord } from "./record_store.ts";
@@ -24,10 +26,15 @@ import type { JobStatus } from "./types.ts";
 const LOOKUP_TIMEOUT_MS = 5_000;
 /** A watcher looks up the rows again after this time, or when the record has changed. */
 const LOOKUP_INTERVAL_MS = 1_000;
-/** A reader warns of a row that is older than this. */
+/** A reader warns of a row that has been committed for longer than this. */
 const STALL_MS = 10_000;
+/** A row's transaction is assumed to have committed within this time of the publish. */
+const MAX_TRANSACTION_MS = 600_000;
+const MAX_SEEN_ROWS = 1_000;
 
-/** A job's record, and the status that replaces it while a row waits to start the job. */
+type StoredRow = JobRow & { readonly lastError: string; readonly isParked: boolean };
+
+/** A job's record, and the status that replaces it while the outbox has a newer job's row. */
 export interface JobView {
   readonly record?: JobRecord | undefined;
   readonly committed?: JobStatus | undefined;
@@ -37,6 +44,8 @@ export class CommittedJobs {
   readonly #records: Records;
   readonly #outbox: Outbox;
   readonly #stallWarning: Once = new Once();
+  /** When this reader first saw each row, by the row's token. */
+  readonly #firstSeenMs: BoundedMap<string, number> = new BoundedMap(MAX_SEEN_ROWS);
 
   constructor(records: Records, outbox: Outbox) {
     this.#records = records;
@@ -58,7 +67,7 @@ export class CommittedJobs {
     const { clock } = this.#records;
     const tryRead = (): Promise<VersionedRecord | undefined> =>
       this.#records.read(id).catch(() => undefined);
-    let lastLookup: { rows: JobRow[]; version: string | undefined; atMs: number } | undefined;
+    let lastLookup: { rows: StoredRow[]; version: string | undefined; atMs: number } | undefined;
     // Once the watcher has seen a run, it reports how that run ends.
     let hasSeenRun = false;
     return async () => {
@@ -127,7 +136,7 @@ export class CommittedJobs {
   }
 
   /** Returns the unpublished rows of an id, oldest first. */
-  async #lookUp(id: string): Promise<JobRow[]> {
+  async #lookUp(id: string): Promise<StoredRow[]> {
     const stored = await withTimeout(
       LOOKUP_TIMEOUT_MS,
       this.#records.clock,
@@ -135,22 +144,45 @@ export class CommittedJobs {
       () => this.#outbox["~rowsOfKey"]!(JOB_ROW_QUEUE, id),
       () => lookupTimeoutError(id),
     );
-    const rows = stored.flatMap(({ headers }) => jobRowIn(headers) ?? []);
-    if (rows.some(({ createdAtMs }) => this.#records.now() - createdAtMs > STALL_MS)) {
-      this.#warnOfStall(id, stored[0]!.lastError);
-    }
+    const rows = stored.flatMap(({ headers, lastError, isParked = false }) => {
+      const row = jobRowIn(headers);
+      return row ? [{ ...row, lastError, isParked }] : [];
+    });
+    const stalledRow = rows.find((row) => this.#checkStalled(row));
+    if (stalledRow !== undefined) this.#warnOfStall(stalledRow);
     return rows;
   }
 
-  #toView(rows: readonly JobRow[], job: VersionedRecord): JobView {
-    const row = rows.find((row) => wouldStart(row, job, this.#records.now()));
-    if (row === undefined) return job;
-    return {
-      committed: { id: row.id, state: "waiting", attempt: 0, updatedAtMs: row.createdAtMs },
-    };
+  /**
+   * Notes that a row was seen, and returns true if it has waited too long. A row has the time of its
+   * publish, but not of its commit, so the wait normally counts from this reader's first sight.
+   */
+  #checkStalled({ token, createdAtMs, lastError }: StoredRow): boolean {
+    const nowMs = this.#records.now();
+    const firstSeenMs = this.#firstSeenMs.get(token) ?? nowMs;
+    this.#firstSeenMs.set(token, firstSeenMs);
+    const maxAgeMs = lastError === "" ? MAX_TRANSACTION_MS : STALL_MS;
+    return nowMs - firstSeenMs > STALL_MS || nowMs - createdAtMs > maxAgeMs;
   }
 
-  #warnOfStall(id: string, lastError: string): void {
+  #toView(rows: readonly StoredRow[], job: VersionedRecord): JobView {
+    const { record } = job;
+    const isNewerThanRecord = ({ createdAtMs }: JobRow): boolean =>
+      createdAtMs >= (record?.updatedAtMs ?? -Infinity);
+    // Later jobs overtake a parked row, which must not hide their outcome.
+    const waitingRow = rows.find((row) =>
+      wouldStart(row, job, this.#records.now()) && (!row.isParked || isNewerThanRecord(row))
+    );
+    if (waitingRow !== undefined) return { committed: statusOfRow(waitingRow) };
+    if (record?.state !== "done" || record.urn === undefined) return job;
+    // A relay parks a row whose id is taken. The earlier job's result must not pass for its own.
+    const refusedRow = rows.find((row) => row.urn !== record.urn && isNewerThanRecord(row));
+    if (refusedRow === undefined) return job;
+    const { name, message } = takenIdError(refusedRow, record.urn);
+    return { committed: { ...statusOfRow(refusedRow), state: "failed", error: { name, message } } };
+  }
+
+  #warnOfStall({ id, lastError }: StoredRow): void {
     if (!this.#stallWarning.first()) return;
     const cause = lastError === ""
       ? "Run an OutboxRelay on its table, with a client that has Jobs"
@@ -167,6 +199,10 @@ export class CommittedJobs {
 
 function isUnfinished(job: VersionedRecord | undefined): boolean {
   return job?.record !== undefined && !isFinal(job.record.state);
+}
+
+function statusOfRow({ id, createdAtMs }: JobRow): JobStatus {
+  return { id, state: "waiting", attempt: 0, updatedAtMs: createdAtMs };
 }
 
 /** A spent row's message is never sent, so it counts as dropped, and the id is free at once. */

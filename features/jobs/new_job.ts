@@ -132,9 +132,13 @@ export function shouldStart(
   if (urn === undefined || urn === prepared.urn) {
     return mayLackMessage(record) || (restart === "finished" && state === "done");
   }
-  throw new BabelQueueError(
+  throw takenIdError(prepared, urn);
+}
+
+export function takenIdError(job: Pick<PreparedMessage, "id" | "urn">, ownerUrn: string): Error {
+  return new BabelQueueError(
     "invalid_option",
-    `Cannot publish job '${prepared.id}' as '${prepared.urn}': a '${urn}' job already ` +
+    `Cannot publish job '${job.id}' as '${job.urn}': a '${ownerUrn}' job already ` +
       "has that id, and job ids are shared by all queues; include the job's type in the id",
   );
 }

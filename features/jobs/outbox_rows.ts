@@ -14,7 +14,8 @@
  *
  * A row is _spent_, and starts nothing, if it is older than the last cancel of its id, or if the
  * job's record lists its token in `spentRows`. A start lists its row, because a relay that dies
- * before it deletes the row repeats it. A cancel lists the rows that it finds.
+ * before it deletes the row repeats it. A cancel lists the rows that it finds. For any other row, two
+ * servers' clocks decide, so a relay parks it instead of deleting it if the times are close.
  *
  * `outbox_model_test.ts` checks this protocol under rollbacks, cancels and crashing relays.
  *
@@ -42,6 +43,9 @@ const ROW_HEADER = "bq-job-row";
  * can still be in the table.
  */
 const MAX_SPENT_ROWS = 20;
+
+/** How far the clock of a publisher may be behind that of a canceller without the loss of a job. */
+const MAX_CLOCK_SKEW_MS = 60_000;
 
 /** What a row says about its job. */
 export interface JobRow {
@@ -127,6 +131,17 @@ export function isSpent(row: JobRow, { record, expiredCancel }: VersionedRecord)
   const lastRecord = record ?? expiredCancel;
   return lastRecord?.spentRows?.includes(row.token) === true ||
     row.createdAtMs < (lastCancelTime(lastRecord) ?? -Infinity);
+}
+
+/** @throws {BabelQueueError} `invalid_option` if a row may be spent only because clocks differ. */
+export function assertSurelySpent(row: JobRow, job: VersionedRecord, nowMs: number): void {
+  if (!wouldStart({ ...row, createdAtMs: row.createdAtMs + MAX_CLOCK_SKEW_MS }, job, nowMs)) return;
+  throw new BabelQueueError(
+    "invalid_option",
+    `Cannot start job '${row.id}' from the outbox: its id was cancelled so soon after the publish ` +
+      "that the publish may have come later, on a server whose clock is behind. If the job should " +
+      "run, publish it again. In either case, discard this row",
+  );
 }
 
 /** Returns the `spentRows` of the job that a row starts. */

@@ -46,7 +46,7 @@ import {
   toPublishError,
   withMessageVersion,
 } from "./new_job.ts";
-import { isSpent, type JobRow, withSpentRow } from "./outbox_rows.ts";
+import { assertSurelySpent, isSpent, type JobRow, withSpentRow } from "./outbox_rows.ts";
 import { PendingSend } from "./pending_send.ts";
 import { holdsId, type JobRecord } from "./record_format.ts";
 import type { Records, VersionedRecord, Write } from "./record_store.ts";
@@ -160,7 +160,10 @@ export class JobPublisher {
     let mayHaveStarted = false;
     // The first try assumes an unused id, which saves a read. A conflict reads and tries again.
     for (let existingJob: VersionedRecord = {};; existingJob = await records.read(id, batchKey)) {
-      if (row !== undefined && isSpent(row, existingJob)) return undefined;
+      if (row !== undefined && isSpent(row, existingJob)) {
+        assertSurelySpent(row, existingJob, records.now());
+        return undefined;
+      }
       // A write whose answer was lost has started this very message, which may even be done.
       const { messageVersion } = existingJob.record ?? {};
       if (messageVersion !== undefined && messageVersion === prepared.messageVersion) {

@@ -61,7 +61,7 @@ export class RowStarts {
 }
 
 function toFailure(error: Error, isBrokerDown: boolean): JobRowFailure {
-  // The id belongs to a job of another URN, or the row is damaged.
+  // The id belongs to a job of another URN or was cancelled, or the row is damaged.
   if (codeOf(error) === "invalid_option") return { error, kind: "final" };
   if (codeOf(error) === "job_cancelled") {
     // The original error advises another id, which would run the job twice here.

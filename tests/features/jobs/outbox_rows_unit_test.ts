@@ -187,21 +187,41 @@ testOutbox("a plain message for a queue named '(jobs)' is sent unchanged", async
   assert.equal((await bodiesOf(fixture.bq, "(jobs)")).length, 1);
 });
 
-testOutbox("a reader warns once of a row that is over ten seconds old", async (fixture) => {
-  const { jobs, clock, seen } = fixture;
-  await fixture.commit();
-  await clock.advance(10_000);
-  await jobs.status(ID);
-  assert.deepEqual(seen.of("warning"), []);
+testOutbox(
+  "a reader warns once of a row that it has seen for over ten seconds",
+  async (fixture) => {
+    const { jobs, clock, seen } = fixture;
+    await fixture.commit();
+    // The reader cannot tell this wait from a transaction that stayed open.
+    await clock.advance(30_000);
+    await jobs.status(ID);
+    await clock.advance(10_000);
+    await jobs.status(ID);
+    assert.deepEqual(seen.of("warning"), []);
 
-  await clock.advance(1);
-  for (const _ of [1, 2]) await jobs.status(ID);
-  assert.deepEqual(seen.of("warning").map(({ code }) => code), ["jobWaitsInOutbox"]);
-  assert.match(seen.of("warning")[0]!.message, /Run an OutboxRelay/);
-});
+    await clock.advance(1);
+    for (const _ of [1, 2]) await jobs.status(ID);
+    assert.deepEqual(seen.of("warning").map(({ code }) => code), ["jobWaitsInOutbox"]);
+    assert.match(seen.of("warning")[0]!.message, /Run an OutboxRelay/);
+  },
+);
+
+for (
+  const { ageMs, warnings } of [{ ageMs: 600_000, warnings: 0 }, { ageMs: 600_001, warnings: 1 }]
+) {
+  testOutbox(
+    `the first read of a row that is ${ageMs} ms old emits ${warnings} warnings`,
+    async (fixture) => {
+      await fixture.commit();
+      await fixture.clock.advance(ageMs);
+      await fixture.jobs.status(ID);
+      assert.equal(fixture.seen.of("warning").length, warnings);
+    },
+  );
+}
 
 testOutbox(
-  "that warning quotes the row's last error",
+  "the first read of a failed row warns after ten seconds, and quotes its error",
   async ({ jobs, rows, clock, seen, commit }) => {
     await commit();
     await rows.markFailed("ob-1", "store down");
@@ -323,3 +343,46 @@ testOutbox(
     assert.equal(await jobs.result(ID), 2);
   },
 );
+
+testOutbox(
+  "a job fails for its readers if a done job of another URN has its id",
+  async (fixture) => {
+    const { jobs } = fixture;
+    jobs.handle(PAGE, () => "page");
+    await jobs.publish(PAGE, {}, { messageId: ID });
+    await work(fixture);
+    await fixture.commit();
+
+    assert.equal((await jobs.status(ID))?.state, "failed");
+    await assert.rejects(jobs.result(ID), { code: "job_failed", message: /already has that id/ });
+  },
+);
+
+for (
+  const { what, behindMs, parked } of [
+    { what: "parks a row that seems a second", behindMs: 1_000, parked: 1 },
+    { what: "parks a row that seems a minute", behindMs: 60_000, parked: 1 },
+    { what: "deletes a row that is over a minute", behindMs: 60_001, parked: 0 },
+  ]
+) {
+  testOutbox(`a relay ${what} older than a cancel which did not find it`, async (fixture) => {
+    await fixture.commit();
+    await fixture.clock.advance(behindMs);
+    // This client has no outbox, so it cannot find the row.
+    await fixture.client().jobs.cancel(ID);
+    await fixture.relay.drain();
+
+    assert.equal(fixture.rows.pendingCount(), parked);
+    assert.equal(fixture.seen.of("outboxParked").length, parked);
+    assert.equal((await fixture.jobs.status(ID))?.state, "cancelled");
+    assert.deepEqual(await bodiesOf(fixture.bq, "default"), []);
+  });
+}
+
+testOutbox("a relay deletes a row that a cancel has found", async (fixture) => {
+  await fixture.commit();
+  await fixture.clock.advance(1_000);
+  await fixture.jobs.cancel(ID);
+  await fixture.relay.drain();
+  assert.equal(fixture.rows.pendingCount(), 0);
+});

@@ -85,12 +85,13 @@ export class Table {
     }
   }
 
-  /** Ends the lease of a row, if the claim still owns it. A parked row is never available again. */
+  /** Ends the lease of a row, if the claim still owns it. An operator discards a parked row. */
   release(token: string, { id, counted, retryInMs }: Omit<OutboxFailure, "error">): void {
     const row = this.#rows.find((row) => row.id === id && row.token === token);
     if (row === undefined) return;
+    if (retryInMs === null) return this.delete([id]);
     row.token = undefined;
     row.attempts += Number(counted);
-    row.availableAtMs = this.#clock.now() + (retryInMs ?? Infinity);
+    row.availableAtMs = this.#clock.now() + retryInMs;
   }
 }

@@ -17,6 +17,7 @@ import { messageOf } from "../../core/thrown.ts";
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
+import { markSupportOf } from "../../runtime/api/marks.ts";
 import type { TextEncryption } from "../../runtime/api/text_encryption.ts";
 import { type Groups, type Part, statusesOf } from "./groups.ts";
 import type { JobRun } from "./job_run.ts";
@@ -81,7 +82,7 @@ export class HandlerCalls {
     }
     let checkedParts: readonly Part[] | undefined;
     if (run?.isParent && !allowFailedParts) checkedParts = await this.#checkParts(ctx, run);
-    const encryption = ctx["~encryption"];
+    const encryption = ctx["~encryption"] ?? this.#inheritedEncryption(run);
     if (run && encryption) this.#startSealing(ctx, run, encryption);
     const storedProgress = run?.lastProgress;
     const lastProgress = storedProgress instanceof Sealed
@@ -141,7 +142,8 @@ export class HandlerCalls {
     // A handler that was skipped because of its mark returns nothing. Keep the stored result then.
     if (value === undefined) return {};
     try {
-      const result = toStorable(value, "result", run?.storedJob.record?.maxResultBytes);
+      const maxBytes = run?.storedJob.record?.maxResultBytes;
+      const result = toStorable(value, "result", hasPersonalData(ctx, run), maxBytes);
       return { result, resultError: undefined };
     } catch (error) {
       return this.#refuseResult(error, ctx);
@@ -158,11 +160,18 @@ export class HandlerCalls {
     return { result: undefined, resultError };
   }
 
+  /** Returns the plugin for a part of an encrypted parent. Without one, the part is stored in clear. */
+  #inheritedEncryption(run: JobRun | undefined): TextEncryption | undefined {
+    if (!run?.storedJob.record?.inheritsEncryption) return undefined;
+    return markSupportOf(this.#client.plugins(), "").encryptions.find(({ encrypts }) => encrypts);
+  }
+
   /** Has the run's result and progress encrypted from now on. */
   #startSealing(ctx: MessageContext, run: JobRun, encryption: TextEncryption): void {
     const refusal = (field: string, error: unknown): Error =>
       new Error(`Cannot encrypt the ${field} of a job: ${messageOf(error)}`);
-    run.sealer ??= new Sealer(this.#client, ctx, encryption, {
+    const isInherited = !ctx["~encryption"] && run.storedJob.record?.inheritsEncryption === true;
+    run.sealer ??= new Sealer(this.#client, ctx, encryption, isInherited, {
       ofResult: (error) => this.#refuseResult(refusal("result", error), ctx),
       ofProgress: (error) => warnOfIgnoredProgress(refusal("progress", error), ctx, run),
     });
@@ -198,7 +207,7 @@ export class HandlerCalls {
       // Never throws: that would fail a healthy job, or crash the process if called in a callback.
       progress(value: unknown): Promise<void> {
         try {
-          run?.progress(toStorable(value, "progress"));
+          run?.progress(toStorable(value, "progress", hasPersonalData(ctx, run)));
         } catch (error) {
           warnOfIgnoredProgress(error, ctx, run!);
         }
@@ -230,6 +239,10 @@ export class HandlerCalls {
     const statuses = await this.#openerFor(ctx, run).openStatuses(statusesOf(parts, parentRecord));
     return guardResults(statuses, parts);
   }
+}
+
+function hasPersonalData(ctx: MessageContext, run: JobRun | undefined): boolean {
+  return run?.sealer !== undefined || ctx["~encryption"] !== undefined;
 }
 
 /** Returns true if a message is a new job, and the record is that of a parent that has ended. */

@@ -124,6 +124,8 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly parentId?: string | undefined;
   /** For a part: the limit of its result, if its siblings leave it less than a job's usual limit. */
   readonly maxResultBytes?: number | undefined;
+  /** For a part: true if its result and progress are to be encrypted, because its parent's are. */
+  readonly inheritsEncryption?: true | undefined;
   /** For a part with an encrypted result: true once no parent needs it. See `sealed.ts`. */
   readonly isJoined?: true;
   /** For a failed part of a done parent: true if it is kept, and may be retried, without it. */
@@ -289,12 +291,14 @@ export function resultLimitOfParts(total: number): number | undefined {
 /**
  * Validates a handler's result or progress, and returns the copy that readers will see.
  *
+ * @param isPersonal If true, an error quotes nothing from the value. Even a key can be an address.
  * @param maxBytes The limit of the value's JSON, before any encryption.
  * @throws {TypeError} if the value is too large, or JSON would lose a part of it.
  */
 export function toStorable(
   value: unknown,
   field: keyof typeof MAX_BYTES_BY_FIELD,
+  isPersonal: boolean,
   maxBytes: number = MAX_BYTES_BY_FIELD[field],
 ): unknown {
   if (value === undefined) return undefined;
@@ -305,7 +309,9 @@ export function toStorable(
     assertStorable(value, `/${field}`);
     json = stringifyValue(value);
   } catch (cause) {
-    throw refusal(messageOf(cause).replace(/^Cannot encode (\S+): /, "at $1, "), { cause });
+    const reason = messageOf(cause);
+    if (isPersonal) throw refusal(withoutQuotes(reason));
+    throw refusal(reason.replace(/^Cannot encode (\S+): /, "at $1, "), { cause });
   }
   if (json === undefined) throw refusal(`JSON cannot represent this ${typeof value}`);
   // A UTF-16 code unit takes at most three bytes in UTF-8, so short text needs no measuring.
@@ -316,4 +322,10 @@ export function toStorable(
     throw refusal(`it has ${measuredBytes} bytes, limit ${maxBytes}${why}; ${cure}`);
   }
   return parseStored(json);
+}
+
+/** Removes the path from an error of `assertStorable`, and whatever a getter or `toJSON` threw. */
+function withoutQuotes(reason: string): string {
+  const isReadError = !reason.startsWith("Cannot encode /") || reason.includes("reading it failed");
+  return isReadError ? "reading it failed" : reason.split(": ").at(-1)!;
 }

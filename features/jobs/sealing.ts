@@ -1,7 +1,7 @@
 /**
  * Encrypts the result and the progress of a job that has handled personal data: its message has
- * marked values, or its handler has received something decrypted. `sealed.ts` defines how they are
- * stored, and `opening.ts` decrypts them.
+ * marked values, its handler has received something decrypted, or such a job has created it as a
+ * part on its own queue. `sealed.ts` defines how they are stored, and `opening.ts` decrypts them.
  *
  * A wrapper around the `gdpr` plugin may select a customer's key, so the cipher is reached through
  * the plugin's `publish` hook, and in the handler's async context. Clear text is never stored in
@@ -36,6 +36,8 @@ export class Sealer {
   readonly #client: ClientInternals;
   readonly #ctx: MessageContext;
   readonly #encryption: TextEncryption;
+  /** True for a part that has no marked values, and is encrypted only because its parent is. */
+  readonly #isInherited: boolean;
   readonly #payload: JsonObject;
   readonly #refusals: Refusals;
   readonly #inHandlerContext: ReturnType<typeof captureAsyncContext> = captureAsyncContext();
@@ -46,11 +48,13 @@ export class Sealer {
     client: ClientInternals,
     ctx: MessageContext,
     encryption: TextEncryption,
+    isInherited: boolean,
     refusals: Refusals,
   ) {
     this.#client = client;
     this.#ctx = ctx;
     this.#encryption = encryption;
+    this.#isInherited = isInherited;
     // The handler may change its data, and remove the field that selects the key.
     this.#payload = { ...ctx.envelope.data, ...ctx.data as JsonObject };
     this.#refusals = refusals;
@@ -108,6 +112,8 @@ export class Sealer {
     };
     await plugin?.publish?.({ ...this.#toPublishContext(), ...tool }, () => Promise.resolve(""));
     if (ciphertext !== undefined) return ciphertext;
+    // A wrapper may skip the plugin for a message without marked values.
+    if (this.#isInherited) return await encrypt();
     const reason = "the gdpr plugin is not active, or its wrapper has not called its publish hook";
     throw new BabelQueueError("unsupported", reason);
   }

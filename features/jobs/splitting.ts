@@ -175,9 +175,12 @@ export class Splitter {
       run.storedJob.record?.parentId === undefined ? 0 : run.storedJob.record.expiresAtMs,
     );
     const parent = { id: ctx.messageId, expiresAtMs, partCount: prepared.length };
+    const isEncrypted = run.sealer !== undefined || run.storedJob.record?.inheritsEncryption;
     const partEntries = prepared.flatMap((part) => {
       const { record, timers } = this.#parts.buildWrite(part, parent);
-      return [records.entryOf(part.id, { ...record, renewedAtMs }), ...timers];
+      // Another queue may belong to another service, whose key the parent's worker does not have.
+      const inheritsEncryption = isEncrypted && part.queue === ctx.queue ? true : undefined;
+      return [records.entryOf(part.id, { ...record, renewedAtMs, inheritsEncryption }), ...timers];
     });
     const splitFrom = { consumer: run.consumer, createdAtMs: run.createdAtMs ?? null };
     const group = { ...emptyGroup, notBeforeMs: nowMs, splitFrom };

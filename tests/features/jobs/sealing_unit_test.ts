@@ -18,7 +18,7 @@ import { findMessages } from "@bq/core/operations";
 import { mapProvider } from "@bq/core/schema";
 import { text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { DOCUMENT, work } from "./documents.ts";
+import { DOCUMENT, PAGE, work } from "./documents.ts";
 import { type Fixture, JOB, withJobs } from "./fixture.ts";
 
 const EMAIL = "ada@example.com";
@@ -183,6 +183,86 @@ testMarked(
     assert.equal((await jobs.parts(id))[0]!.result, EMAIL);
   },
 );
+
+/** Lets `JOB` create one part without marked values, which reports and returns `EMAIL`. */
+function handleSplitJob({ jobs }: Pick<Fixture, "jobs">, queue: string = "default"): void {
+  jobs.handle(PAGE, async (_, ctx) => (await ctx.progress(EMAIL), EMAIL));
+  jobs.handle(JOB, resultsOfParts, { after: () => [{ message: PAGE, data: {}, queue }] });
+}
+
+for (
+  const { what, data, queue, isEncrypted } of [
+    { what: "a marked job on its queue", data: MARKED, queue: "default", isEncrypted: true },
+    { what: "a marked job on another queue", data: MARKED, queue: "pages", isEncrypted: false },
+    { what: "an unmarked job", data: {}, queue: "default", isEncrypted: false },
+  ]
+) {
+  testMarked(
+    `an unmarked part created by ${what} is ${isEncrypted ? "encrypted" : "stored in clear"}`,
+    async (fixture) => {
+      handleSplitJob(fixture, queue);
+      const id = await fixture.jobs.publish(JOB, data);
+      await work(fixture);
+
+      assert.deepEqual(await fixture.jobs.result(id), [EMAIL]);
+      assert.equal((await storedText(fixture)).includes(EMAIL), !isEncrypted);
+    },
+  );
+}
+
+testMarked("the parts of a marked job's part are encrypted too", async (fixture) => {
+  const { jobs } = fixture;
+  jobs.handle(JOB, resultsOfParts, { after: () => [{ message: DOCUMENT, data: {} }] });
+  jobs.handle(DOCUMENT, resultsOfParts, { after: () => [{ message: PAGE, data: {} }] });
+  jobs.handle(PAGE, () => EMAIL);
+  const id = await jobs.publish(JOB, MARKED);
+  await work(fixture);
+
+  assert.deepEqual(await jobs.result(id), [[EMAIL]]);
+  assert.doesNotMatch(await storedText(fixture), /ada@/);
+});
+
+test("a marked job's part is encrypted even if a wrapper skips gdpr() for the part's URN", () =>
+  withJobs({}, async (fixture) => {
+    const inner = gdpr({ schemas, cipher: cipherOf() });
+    fixture.bq.use({
+      ...inner,
+      publish: (message, next) => message.urn === JOB ? inner.publish!(message, next) : next(),
+    });
+    handleSplitJob(fixture);
+    const id = await fixture.jobs.publish(JOB, MARKED);
+    await work(fixture);
+
+    assert.deepEqual(await fixture.jobs.result(id), [EMAIL]);
+    assert.doesNotMatch(await storedText(fixture), /ada@/);
+  }));
+
+for (
+  const { what, value, reason } of [
+    { what: "a key", value: { "bob: 1 Elm St": NaN }, reason: "NaN is not a JSON number" },
+    {
+      what: "a getter's error",
+      value: {
+        get name(): never {
+          throw new Error("bob is unknown");
+        },
+      },
+      reason: "reading it failed",
+    },
+  ]
+) {
+  testMarked(`a marked job's refused result and progress do not quote ${what}`, async (fixture) => {
+    fixture.jobs.handle(JOB, async (_, ctx) => (await ctx.progress(value), value));
+    const id = await fixture.jobs.publish(JOB, MARKED);
+    await work(fixture);
+
+    const { error } = (await fixture.jobs.status(id))!;
+    assert.equal(error?.message, `Cannot store the result of a job: ${reason}`);
+    const warnings = fixture.seen.of("warning");
+    assert.deepEqual(warnings.map(({ code }) => code), ["progressIgnored", "resultIgnored"]);
+    assert.doesNotMatch(JSON.stringify(warnings), /bob/);
+  });
+}
 
 testMarked("a parent's error loses its quotes of a part's encrypted result", async (fixture) => {
   const { jobs } = fixture;

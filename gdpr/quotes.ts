@@ -3,7 +3,8 @@
  * `redact.ts` uses it on the strings of an error.
  *
  * It indexes the texts by their fixed-length substrings (_fragments_), and looks up each fragment
- * of each value. The time is therefore linear in the size of the texts and of the values.
+ * of each value. The time is therefore linear in the size of the texts and of the values. Values can
+ * have many megabytes, so a rolling hash rules out most of their fragments without a lookup.
  *
  * @module
  */
@@ -19,6 +20,9 @@ const FRAGMENT_LENGTH = 8;
 /** A value that is shorter than this matches only as a whole word. */
 const MIN_IN_WORD_LENGTH = 4;
 
+/** The table of the texts' hashes has 2 to the power of this many slots. */
+const SLOT_BITS = 18;
+
 /** Two adjacent characters of one word. Only ASCII counts, as other scripts may not use spaces. */
 const SAME_WORD = /^([a-z]{2}|\d{2})$/;
 
@@ -27,6 +31,8 @@ export class Quotes {
   readonly #texts: readonly string[];
   /** All fragments of the texts, by length. Each set is built on first use. */
   readonly #textFragments: Map<number, ReadonlySet<string>> = new Map();
+  /** Has a 1 in the slot of each fragment of the texts that has the full `FRAGMENT_LENGTH`. */
+  readonly #usedSlots: Uint8Array = new Uint8Array(2 ** SLOT_BITS);
   /** The fragments that also occur in a value, by length. */
   readonly #matches: Map<number, Set<string>> = new Map();
 
@@ -34,6 +40,12 @@ export class Quotes {
     // Decode the texts instead of escaping the values: an escaped fragment is only about one letter.
     const variants = new Set([...texts].flatMap((text) => [text, decodeEscapes(text)]));
     this.#texts = Array.from(variants, foldCase);
+    for (const text of this.#texts) {
+      for (let index = 0, hash = 0; index < text.length; index++) {
+        hash = rollHash(hash, text.charCodeAt(index));
+        this.#usedSlots[slotOf(hash)] = 1;
+      }
+    }
   }
 
   /** Searches the texts for a value, both as it is and in JSON, URL and form encoding. */
@@ -50,8 +62,12 @@ export class Quotes {
       const length = Math.min(encoded.length, FRAGMENT_LENGTH);
       const textFragments = this.#fragmentsOfLength(length);
       const foldedValue = foldCase(encoded);
-      for (let start = 0; start + length <= foldedValue.length; start++) {
-        const fragment = foldedValue.slice(start, start + length);
+      for (let end = 1, hash = 0; end <= foldedValue.length; end++) {
+        hash = rollHash(hash, foldedValue.charCodeAt(end - 1));
+        if (end < length || (length === FRAGMENT_LENGTH && !this.#usedSlots[slotOf(hash)])) {
+          continue;
+        }
+        const fragment = foldedValue.slice(end - length, end);
         if (!textFragments.has(fragment) || fragment.trim() === "") continue;
         this.#matches.set(length, (this.#matches.get(length) ?? new Set<string>()).add(fragment));
       }
@@ -107,6 +123,16 @@ export class Quotes {
     this.#textFragments.set(length, fragments);
     return fragments;
   }
+}
+
+/** Adds a character to a 32-bit hash, and shifts out the one `FRAGMENT_LENGTH` positions earlier. */
+function rollHash(hash: number, charCode: number): number {
+  return (hash << Math.ceil(32 / FRAGMENT_LENGTH)) ^ charCode;
+}
+
+/** Spreads hashes evenly over the slots, by Fibonacci hashing. */
+function slotOf(hash: number): number {
+  return Math.imul(hash, 0x9e3779b1) >>> (32 - SLOT_BITS);
 }
 
 /**

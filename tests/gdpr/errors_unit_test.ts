@@ -64,6 +64,12 @@ const throwing = (thrown: unknown) => () => {
 
 const QUOTES = [
   {
+    what: "eight characters from the start, the middle and the end of a long value",
+    secret: `Ωmega-17${"x".repeat(5_000)}東京都千代田区一${"y".repeat(5_000)}Quillfea`,
+    message: "ωmega-17, 東京都千代田区一 or QUILLFEA",
+    redacted: "[redacted], [redacted] or [redacted]",
+  },
+  {
     what: "a value in another letter case",
     secret: "ada@example.com",
     message: "no user ADA@Example.com here",

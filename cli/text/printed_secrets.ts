@@ -76,6 +76,9 @@ const SYMBOL_OR_NUMBER = /(?=[!@#$%^&_+~]|\d{6})/;
 /** The first word after a name that says whose password it is. */
 const SERVICE_PASSWORD =
   pattern`(\b(?:db|database|admin|root|smtp)[ _-]${PASSWORD}: +)(?:${UNUSUAL_WORD}|${SYMBOL_OR_NUMBER})${BARE}+`;
+/** A password that starts with six digits, which are too many for a status code. */
+const NUMERIC_PASSWORD =
+  pattern`((?:${PASSWORD}|pwd)(?!=[^\s>])${SEPARATOR})(?=\d{6})${BARE}*(?![)}\]])${BARE}`;
 
 /** A command's argument, with its quotes if it has any. */
 const ARGUMENT = /(?:\\?"[^"\n]{1,200}"|'[^'\n]{1,200}'|[^\s"'`]+)/;
@@ -119,9 +122,25 @@ const PREFIXED_KEY =
   /\b([sr]k_(?:live|test)_|whsec_|gh[pousr]_|github_pat_|glpat-|xox[abprs]-|sk-(?:proj|ant)-)(?=[\w<>-]{6})[\w-]*(?:<(?:id|n)>[\w-]*){0,20}/g;
 /** The path of a Slack or Discord webhook, which is all that a sender needs. */
 const WEBHOOK = pattern`(hooks\.slack\.com/[a-z]{1,20}/|discord\.com/api/webhooks/)${BARE}+`;
+/** A JSON Web Token. Without the lookbehind, a repeated `eyJ-` would take quadratic time. */
+const JWT = /(?<![\w-])(eyJ)[\w-]+\.[\w-]+\.[\w-]*/g;
+/** A character of a bearer token, or of a placeholder in it. */
+const TOKEN = /[\w.~+/=<>-]/;
+/** A bearer token outside a header. Its length and a digit distinguish it from prose. */
+const BEARER = pattern`(\bBearer +)(?=${TOKEN}{16})(?=${TOKEN}{0,200}?(?:\d|<id>|<n>))${TOKEN}+`;
+/** A character of Base64, or of a placeholder in it. */
+const BASE64 = /[a-z\d+/=<>]/;
+/** Looks ahead for Base64 that is too long for a word or an id, or that grouping has shortened. */
+const LONG_BASE64 = pattern`(?=${BASE64}{20}|${BASE64}{0,20}<id>)`;
+/** The key in an Azure connection string. */
+const ACCOUNT_KEY = pattern`(AccountKey=)${LONG_BASE64}${BASE64}+`;
+/** The lines of a PEM private key, whose line breaks may be escaped. */
+const PRIVATE_KEY =
+  pattern`(BEGIN [a-z ]{0,20}PRIVATE KEY-----(?:\s|\\[rn]?){0,40})${LONG_BASE64}[a-z\d+/=<>\s\\]*${BASE64}`;
 
 /** The patterns in the order of use. Each captures the text that stays before its secret. */
 const SECRETS: readonly RegExp[] = [
+  PRIVATE_KEY,
   AFTER_SCHEME,
   CREDENTIAL,
   COOKIES,
@@ -129,12 +148,16 @@ const SECRETS: readonly RegExp[] = [
   UNQUOTED,
   LAST_WORD,
   SERVICE_PASSWORD,
+  NUMERIC_PASSWORD,
   LONG_OPTION,
   MYSQL_OPTION,
   CURL_LOGIN,
   XML_ELEMENT,
   PREFIXED_KEY,
   WEBHOOK,
+  BEARER,
+  JWT,
+  ACCOUNT_KEY,
 ];
 
 /** Joins a raw text and other patterns into one that ignores case. */

@@ -65,6 +65,17 @@ const MASKED = {
     '<Password Type="http://example.com/2004/01">***</Password>',
   "POST https://hooks.slack.com/services/T01/B02/sesame failed":
     "POST https://hooks.slack.com/services/*** failed",
+  "login failed with password: 83920471": "login failed with password: ***",
+  '{"user":"shop","password":59201837}': '{"user":"shop","password":***}',
+  "password=83920471&page=2": "password=***&page=2",
+  "cannot verify eyJhbGci9.eyJzdWI0.sesame47.": "cannot verify eyJ***.",
+  "401 for Bearer Qm7x-sesame-T2vLp9Rk (expired)": "401 for Bearer *** (expired)",
+  "AccountName=shop;AccountKey=Zm9vQmFy+sesame/MTIzZm9v==;EndpointSuffix=example.net":
+    "AccountName=shop;AccountKey=***;EndpointSuffix=example.net",
+  "-----BEGIN PRIVATE KEY-----\nMIIEvQIBADANBgkqhkiG9w0B\nsesame==\n-----END PRIVATE KEY-----":
+    "-----BEGIN PRIVATE KEY-----\n***\n-----END PRIVATE KEY-----",
+  '{"pem":"-----BEGIN RSA PRIVATE KEY-----\\nMIIEpAIBAAKCAQEA4/sesame\\nsesame"}':
+    '{"pem":"-----BEGIN RSA PRIVATE KEY-----\\n***"}',
 };
 
 for (const [error, masked] of Object.entries(MASKED)) {
@@ -110,6 +121,10 @@ const REASONS = [
   "The --token parameter is deprecated",
   "Unexpected <token> at line 1, expected </a>",
   "Invalid cookie: signature mismatch",
+  "cannot change the password: 403",
+  "Bearer authentication has failed with status 401",
+  "no account for accountKey=4711",
+  "the file must start with -----BEGIN PRIVATE KEY----- but it is empty",
 ];
 
 for (const reason of REASONS) {
@@ -143,6 +158,11 @@ const REPEATED = [
   " -u ",
   'cookie:a="b',
   "cookie:",
+  "eyJ-",
+  "eyJa.",
+  "Bearer ",
+  "AccountKey=",
+  "BEGIN PRIVATE KEY----- ",
 ];
 
 for (const part of REPEATED) {
@@ -158,6 +178,9 @@ test("a word of ten million characters does not overflow a pattern's stack", () 
   assert.equal(redact(`password: '${word}'`), "password: '***'");
   assert.equal(redact(`password: 1${word}`), "password: ***");
   assert.equal(redact(`Authorization: ${word}`), "Authorization: ***");
+  assert.equal(redact(`Bearer 1${word}`), "Bearer ***");
+  assert.equal(redact(`eyJ${word}.a.b`), "eyJ***");
+  assert.equal(redact(`BEGIN PRIVATE KEY-----${word}`), "BEGIN PRIVATE KEY-----***");
   assert.equal(maskEncryptedText(`"${word}"`).length, word.length + 2);
 });
 

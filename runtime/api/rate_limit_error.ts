@@ -21,6 +21,9 @@ const DATE_PREFIX = /^\s*([a-z]{3}|\d{4}-\d\d-\d\d)/i;
  * zone, which the external service cannot know.
  */
 const ISO_TIME_WITHOUT_ZONE = /^\d{4}-\d\d-\d\d[T ][\d:.]+$/;
+/** Matches a duration such as `615ms` or `6m0s`, which some services send instead of seconds. */
+const DURATION = /^\s*(?:\d+(?:\.\d+)?(?:h|ms?|s))+\s*$/;
+const MS_PER_UNIT: Readonly<Record<string, number>> = { h: 3_600_000, m: 60_000, s: 1_000, ms: 1 };
 
 /**
  * Throw it from a handler when an external service asks you to wait, for example with HTTP status
@@ -56,10 +59,11 @@ export class RateLimitError extends DeferError {
    *
    * A number means milliseconds, but a string means seconds: pass a `Retry-After` header as it is.
    *
-   * @param retryAfter A number of milliseconds, or the text of a `Retry-After` header: seconds, an
-   *   HTTP or ISO date, or a Unix time. A header pauses for at most a day, and for a second if it
-   *   cannot be parsed. A number is read as a header's Unix time if it is at least 10^12 (31 years
-   *   as a delay), or if it is within a day of the current Unix time in seconds.
+   * @param retryAfter A number of milliseconds, or the text of a `Retry-After` header: seconds, a
+   *   duration such as `6m0s`, an HTTP or ISO date, or a Unix time. A header pauses for at most a
+   *   day, and for a second if it cannot be parsed. A number is read as a header's Unix time if it
+   *   is at least 10^12 (31 years as a delay), or if it is within a day of the current Unix time in
+   *   seconds.
    * @param message The reason for the pause. You may pass the options here instead.
    * @param options `cause`: the underlying error. `keyOnly`: true pauses only the key that the
    *   queue's `rateLimit` gives this message, or else its tenant on a fair queue.
@@ -112,8 +116,15 @@ function isNearbyUnixSeconds(value: number): boolean {
 function parseRetryAfterMs(header: string): number {
   const delayMs = DATE_PREFIX.test(header)
     ? Date.parse(header.trim().replace(ISO_TIME_WITHOUT_ZONE, "$&Z")) - systemClock.now()
-    : numericHeaderToMs(parseFloat(header));
+    : durationToMs(header) ?? numericHeaderToMs(parseFloat(header));
   return Number.isFinite(delayMs) ? Math.min(Math.max(0, delayMs), MAX_PAUSE_MS) : DEFAULT_PAUSE_MS;
+}
+
+/** Returns undefined if the header is not a duration. */
+function durationToMs(header: string): number | undefined {
+  if (!DURATION.test(header)) return undefined;
+  const terms = [...header.matchAll(/([\d.]+)([hms]+)/g)];
+  return terms.reduce((sum, [, count, unit]) => sum + Number(count) * MS_PER_UNIT[unit!]!, 0);
 }
 
 /** Converts a delay in seconds, or a Unix time in seconds or milliseconds, to a delay. */

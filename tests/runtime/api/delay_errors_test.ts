@@ -46,3 +46,21 @@ for (const { delay, text } of INVALID_DELAYS) {
 test("RateLimitError accepts a string, as the seconds of a Retry-After header", () => {
   assert.equal(new RateLimitError("120").delayMs, 120_000);
 });
+
+for (
+  const { header, delayMs } of [
+    { header: "615ms", delayMs: 615 },
+    { header: "6m0s", delayMs: 360_000 },
+    { header: " 1h2m3.5s ", delayMs: 3_723_500 },
+    { header: "1s20ms", delayMs: 1_020 },
+    // A header pauses for at most a day.
+    { header: "48h", delayMs: 86_400_000 },
+    // Any other text that starts with a number means seconds.
+    { header: "30 seconds", delayMs: 30_000 },
+    { header: "5, 5", delayMs: 5_000 },
+  ]
+) {
+  test(`RateLimitError pauses for ${delayMs} ms for the header '${header}'`, () => {
+    assert.equal(new RateLimitError(header).delayMs, delayMs);
+  });
+}

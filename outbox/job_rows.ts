@@ -35,8 +35,9 @@ export async function startJobRows(
   try {
     return await withTimeout(timeoutMs, client.clock, signal, () => start(rows), unanswered);
   } catch (error) {
-    // If the relay has cancelled the call in order to stop, the rows are not at fault.
-    const kind = signal?.aborted ? "outage" : "later";
+    // The rows are not at fault if the relay has cancelled the call in order to stop, or if the
+    // broker is down, because the companion is often on the broker's own server.
+    const kind = signal?.aborted || client.hasLostConnection() ? "outage" : "later";
     return rows.map(() => ({ error: asError(error), kind }));
   }
 }

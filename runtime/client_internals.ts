@@ -43,6 +43,7 @@ export function createInternals(parts: ClientParts, registration: Registration):
     }),
     random,
     connected: () => connection.up,
+    hasLostConnection: () => connection.connects > 0 && !connection.up,
     backOff: (ms, signal) => connection.backOff(ms, signal),
     deadLetterQueueOf: (name) => deadLetterQueueOf(name, transport.policy, options),
     emit: parts.emit,

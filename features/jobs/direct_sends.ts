@@ -34,7 +34,6 @@ export class DirectSends {
   readonly #removalBatcher: CallBatcher<TimerVersion, undefined>;
   /** The number of sends that are still running after `MAX_CALLER_WAIT_MS`. */
   #overdueSendCount = 0;
-  #hasEverConnected = false;
 
   constructor(client: ClientInternals, records: Records) {
     // `link` is the client's connection to the store. The tracker is kept there, so that all `Jobs`
@@ -58,13 +57,10 @@ export class DirectSends {
 
   /**
    * Returns true while a send is overdue or the connection is lost. The publisher then leaves new
-   * jobs to timers. Each call notes whether the client is connected: one that was never seen
-   * connected is not down, because it connects on first use.
+   * jobs to timers.
    */
   checkBrokerDown(): boolean {
-    const isConnected = this.#client.connected();
-    this.#hasEverConnected ||= isConnected;
-    return this.#overdueSendCount > 0 || (this.#hasEverConnected && !isConnected);
+    return this.#overdueSendCount > 0 || this.#client.hasLostConnection();
   }
 
   /** Sends a message whose record (`storedJob`) and fallback are stored. It never rejects. */

@@ -132,6 +132,12 @@ export interface ClientInternals {
   random(): number;
   /** Returns true if the transport is open and has not reported a lost connection. */
   connected(): boolean;
+  /**
+   * Returns true if the client was connected, and is not now. A new client connects on first use.
+   *
+   * @internal
+   */
+  hasLostConnection(): boolean;
   /** Waits `ms` milliseconds after a failure, or until `signal` aborts or the client connects. */
   backOff(ms: number, signal: AbortSignal): Promise<void>;
   /** Returns the name of a queue's dead-letter queue, even if dead-lettering is off. */

@@ -14,6 +14,7 @@ import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { type JobPublishOptions, Jobs } from "@bq/core/jobs";
 import { InMemoryOutboxStore, Outbox, OutboxRelay } from "@bq/core/outbox";
 import { mapProvider } from "@bq/core/schema";
+import type { Transport, TransportContext } from "@bq/core/transport";
 import { test } from "../../fixtures/harness.ts";
 import { bodiesOf, PAGE, work } from "./documents.ts";
 import { type Fixture, HOUR, JOB, rejectAsStoreDown, withJobs } from "./fixture.ts";
@@ -386,3 +387,35 @@ testOutbox("a relay deletes a row that a cancel has found", async (fixture) => {
   await fixture.relay.drain();
   assert.equal(fixture.rows.pendingCount(), 0);
 });
+
+for (
+  const { broker, attempts } of [
+    { broker: "disconnected", attempts: 0 },
+    { broker: "connected", attempts: 1 },
+    { broker: "not needed yet", attempts: 1 },
+  ]
+) {
+  test(`a start that times out uses ${attempts} attempts if the broker is ${broker}`, () => {
+    let context: TransportContext | undefined;
+    const captureContext = (transport: Transport): Transport => {
+      const open = transport.open.bind(transport);
+      transport.open = (given, options) => open(context = given, options);
+      return transport;
+    };
+    return withJobs({}, async (fixture) => {
+      const { bq, clock } = fixture;
+      const rows = new InMemoryOutboxStore();
+      await new Jobs(bq, { outbox: new Outbox(bq, rows) }).publish(JOB, {}, { transaction: null });
+      if (broker !== "not needed yet") await bq.size();
+      if (broker === "disconnected") context!.emit({ type: "disconnected" });
+      fixture.fault = () => new Promise(() => {});
+
+      // The relay's timeout is shorter than the companion's own.
+      const flushing = new OutboxRelay(bq, rows, { timeoutMs: 100 }).flush();
+      await Promise.allSettled([flushing, clock.advance(200)]);
+
+      assert.equal(rows.attemptsOf("ob-1"), attempts);
+      assert.equal(rows.pendingCount(), 1);
+    }, captureContext);
+  });
+}

@@ -145,10 +145,29 @@ export function testErasure(
     "an erasure removes what it can, names the rest, and leaves another customer's messages as they were",
     (service) => assertErasesOneCustomer(service, support),
   );
-  testService("an erasure of an unused queue has no gap, except for a log", async (service) => {
+  testService("an erasure of an empty queue has no gap, except for a log", async (service) => {
+    // Some brokers create a queue only when it is first used, and a missing queue is a gap.
+    await service.start().publish(MAIL, dataOf("bob-1"));
+    await service.work(() => service.handled.length === 1);
     const gaps = support.removes === "nowhere" ? ["notRemovable in the queue"] : [];
     assert.deepEqual(await service.erase(), { removed: {}, gaps });
   });
+  testService(
+    "an erasure of a mistyped queue has a gap or an error that names it",
+    async (service) => {
+      const bq = service.start();
+      await bq.publish(MAIL, dataOf("ada-1"));
+      // The typo is at the start, because the name of a FIFO queue must keep its suffix.
+      const typo = `x${service.queue}`;
+      const options = { where: `data.customer=${ADA}`, queues: [typo], outbox: false } as const;
+      const findings = await planErase(bq, options).then(
+        ({ gaps }) => gaps.filter(({ queue }) => queue === typo).map(({ text }) => text).join(),
+        String,
+      );
+      // SQS and Service Bus report a missing queue only by failing to count or browse it.
+      assert.match(findings, /no such queue|misnamed|could not be counted|could not be found/);
+    },
+  );
   if (!support.delays) return;
   testService(
     "an erasure names a message that the broker delays, and keeps it",

@@ -17,7 +17,7 @@ import { Buffer } from "node:buffer";
 import { readFileSync, rmSync } from "node:fs";
 import { Readable } from "node:stream";
 import { root, run } from "../../tools/shell.ts";
-import { folderWith } from "../cli/command.ts";
+import { folderWithConfig } from "../cli/command.ts";
 import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
 import { LONGEST_WAITS } from "../fixtures/client.ts";
 import { eventually, test } from "../fixtures/harness.ts";
@@ -55,7 +55,7 @@ function patternOf(shown: string): RegExp {
 /** An application with a companion, and its operator's shell. */
 class Shop {
   readonly bq: BabelQueue;
-  readonly #cwd = folderWith();
+  readonly #cwd = folderWithConfig({ outbox: false });
   readonly #env: Record<string, string>;
 
   constructor(url: string, queue: string) {

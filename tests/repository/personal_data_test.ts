@@ -104,7 +104,7 @@ class Service {
 
   /** Runs the commands of a section, with the cipher in their config. */
   async runSection(heading: string, cipher: Cipher, ...flags: string[]): Promise<Ran[]> {
-    const cwd = folderWithConfig({ schemas: providerMarking("email"), cipher });
+    const cwd = folderWithConfig({ schemas: providerMarking("email"), cipher, outbox: false });
     const env = { BQ_URL: this.url, BQ_COMPANION: this.url };
     const results: Ran[] = [];
     for (const line of findInSection(OPERATIONS_PAGE, heading, COMMAND_ARGUMENTS)) {

@@ -123,4 +123,12 @@ export const SETTLE_MUTANTS: readonly TraitMutant[] = [
     instead: `true`,
     killedBy: "tests/runtime/settle/blocked_writes_test.ts",
   },
+  {
+    name: "Pulsar: logs dropped poison as if it had not been retried",
+    file: "runtime/settle/drop_hint.ts",
+    symbol: "contractReason",
+    text: `transport.policy.poison.off === "retry"`,
+    instead: `false`,
+    killedBy: "tests/runtime/settle/drop_hint_unit_test.ts",
+  },
 ];

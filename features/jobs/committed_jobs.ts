@@ -17,7 +17,7 @@ import { withTimeout } from "../../internal/util/timeouts.ts";
 import type { Outbox } from "../../outbox/mod.ts";
 import { eraseReplacedParts } from "./erasing.ts";
 import { takenIdError } from "./new_job.ts";
-import { isSpent, type JobRow, jobRowIn, wouldStart } from "./outbox_rows.ts";
+import { isCloseCancelError, isSpent, type JobRow, jobRowIn, wouldStart } from "./outbox_rows.ts";
 import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
 import type { Edit, Records, VersionedRecord } from "./record_store.ts";
 import type { JobStatus } from "./types.ts";
@@ -148,7 +148,7 @@ export class CommittedJobs {
       const row = jobRowIn(headers);
       return row ? [{ ...row, lastError, isParked }] : [];
     });
-    const stalledRow = rows.find((row) => this.#checkStalled(row));
+    const stalledRow = withoutCancelled(rows).find((row) => this.#checkStalled(row));
     if (stalledRow !== undefined) this.#warnOfStall(stalledRow);
     return rows;
   }
@@ -165,7 +165,8 @@ export class CommittedJobs {
     return nowMs - firstSeenMs > STALL_MS || nowMs - createdAtMs > maxAgeMs;
   }
 
-  #toView(rows: readonly StoredRow[], job: VersionedRecord): JobView {
+  #toView(storedRows: readonly StoredRow[], job: VersionedRecord): JobView {
+    const rows = withoutCancelled(storedRows);
     const { record } = job;
     const isNewerThanRecord = ({ createdAtMs }: JobRow): boolean =>
       createdAtMs >= (record?.updatedAtMs ?? -Infinity);
@@ -199,6 +200,11 @@ export class CommittedJobs {
 
 function isUnfinished(job: VersionedRecord | undefined): boolean {
   return job?.record !== undefined && !isFinal(job.record.state);
+}
+
+/** A row that was parked after a cancel outlives the job's record, but is not a waiting job. */
+function withoutCancelled(rows: readonly StoredRow[]): StoredRow[] {
+  return rows.filter(({ lastError }) => !isCloseCancelError(lastError));
 }
 
 function statusOfRow({ id, createdAtMs }: JobRow): JobStatus {

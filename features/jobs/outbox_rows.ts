@@ -47,6 +47,9 @@ const MAX_SPENT_ROWS = 20;
 /** How far the clock of a publisher may be behind that of a canceller without the loss of a job. */
 const MAX_CLOCK_SKEW_MS = 60_000;
 
+/** Readers recognize a row by this part of its stored error, so the text must not change. */
+const CLOSE_CANCEL_REASON = "its id was cancelled so soon after the publish";
+
 /** What a row says about its job. */
 export interface JobRow {
   /** Identifies the row. Its id in the table cannot, because several tables may share a companion. */
@@ -138,10 +141,15 @@ export function assertSurelySpent(row: JobRow, job: VersionedRecord, nowMs: numb
   if (!wouldStart({ ...row, createdAtMs: row.createdAtMs + MAX_CLOCK_SKEW_MS }, job, nowMs)) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot start job '${row.id}' from the outbox: its id was cancelled so soon after the publish ` +
+    `Cannot start job '${row.id}' from the outbox: ${CLOSE_CANCEL_REASON} ` +
       "that the publish may have come later, on a server whose clock is behind. If the job should " +
       "run, publish it again. In either case, discard this row",
   );
+}
+
+/** Returns true if a row's stored error comes from {@linkcode assertSurelySpent}. */
+export function isCloseCancelError(lastError: string): boolean {
+  return lastError.includes(CLOSE_CANCEL_REASON);
 }
 
 /** Returns the `spentRows` of the job that a row starts. */

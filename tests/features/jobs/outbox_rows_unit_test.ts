@@ -15,6 +15,7 @@ import { type JobPublishOptions, Jobs } from "@bq/core/jobs";
 import { InMemoryOutboxStore, Outbox, OutboxRelay } from "@bq/core/outbox";
 import { mapProvider } from "@bq/core/schema";
 import type { Transport, TransportContext } from "@bq/core/transport";
+import { UNFINISHED_RETENTION_MS } from "../../../features/jobs/record_format.ts";
 import { test } from "../../fixtures/harness.ts";
 import { bodiesOf, PAGE, work } from "./documents.ts";
 import { type Fixture, HOUR, JOB, rejectAsStoreDown, withJobs } from "./fixture.ts";
@@ -419,3 +420,16 @@ for (
     }, captureContext);
   });
 }
+
+testOutbox("a row that was parked after a cancel never reads as a waiting job", async (fixture) => {
+  const { jobs, clock, seen } = fixture;
+  await fixture.commit();
+  await clock.advance(1_000);
+  await fixture.client().jobs.cancel(ID);
+  await fixture.relay.drain();
+  await clock.advance(UNFINISHED_RETENTION_MS + HOUR);
+
+  assert.equal(fixture.rows.pendingCount(), 1);
+  assert.equal(await jobs.status(ID), undefined);
+  assert.deepEqual(seen.of("warning"), []);
+});

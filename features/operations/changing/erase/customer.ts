@@ -67,6 +67,11 @@ export class Customer {
     this.tag = digest([encodeUtf8(termTexts.sort().join())]);
   }
 
+  /** False if the filter has no `urn:` term, or only excludes URNs. */
+  get requiresUrn(): boolean {
+    return this.#urns.some(({ term }) => !term.negated);
+  }
+
   hasUrnOf(message: ParsedMessage): boolean {
     return this.#urns.every((urn) => urn.matchesIgnoringNegation(message) !== urn.term.negated);
   }

@@ -85,7 +85,7 @@ export class FieldChecks {
     const texts = missingFields.map(({ term }) =>
       `no message has a plain value in ${fieldNameOf(term)}`
     );
-    if (this.#hasSeenCustomer && !this.#hasSeenUrn) {
+    if (this.#customer.requiresUrn && this.#hasSeenCustomer && !this.#hasSeenUrn) {
       texts.push("the customer has messages, but no message has that URN");
     }
     // If the filter matches, the other field has another meaning, such as `referringCustomer`.

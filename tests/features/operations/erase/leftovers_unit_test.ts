@@ -144,3 +144,11 @@ for (const { what, where, isPart, isRefused } of CALLERS) {
     assert.equal((await f.bq.size("mail")).ready, isRefused ? 1 : 0);
   });
 }
+
+for (const { term, gaps } of [{ term: `-urn:${JOB}`, gaps: 0 }, { term: `urn:${MAIL}`, gaps: 1 }]) {
+  testErasure(`'${term}' gives ${gaps} gaps if the erasing job is the only message`, async (f) => {
+    await f.jobs.publish(JOB, { customer: 4711 }, { queue: "work" });
+    const plan = await planErase(f.bq, { where: `${WHERE} ${term}`, outbox: false });
+    assert.equal((await plan.apply()).gaps.length, gaps);
+  });
+}

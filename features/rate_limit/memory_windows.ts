@@ -7,7 +7,7 @@
 import type { Clock } from "../../core/clock.ts";
 import type { RateLimitStore } from "../../runtime/api/rate_limit_store.ts";
 import { createStore } from "./step.ts";
-import { advance, endOf, type Window } from "./window.ts";
+import { advance, book, endOf, type Window } from "./window.ts";
 
 const EMPTY_WINDOW: Window = { entries: [], pausedUntilMs: 0 };
 
@@ -25,6 +25,14 @@ export class MemoryWindows {
       this.#windowsByName.set(name, window);
       if (this.#windowsByName.size > this.#purgeAtSize) this.#purge(nowMs);
       return Promise.resolve(grant);
+    }, (booking) => {
+      const nowMs = Math.floor(clock.now());
+      const names = booking.windows.map(({ name }) => name);
+      const previous = names.map((name) => this.#windowsByName.get(name) ?? EMPTY_WINDOW);
+      const { windows, result } = book(previous, booking, nowMs);
+      names.forEach((name, index) => this.#windowsByName.set(name, windows[index]!));
+      if (this.#windowsByName.size > this.#purgeAtSize) this.#purge(nowMs);
+      return Promise.resolve(result);
     });
   }
 

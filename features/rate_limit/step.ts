@@ -7,6 +7,12 @@
  */
 
 import { storedId } from "../idempotency/store.ts";
+import type {
+  Booking,
+  BookingResult,
+  BookingStore,
+  BookingWindow,
+} from "../../runtime/api/booking.ts";
 import type { RateLimitGrant, RateLimitStore } from "../../runtime/api/rate_limit_store.ts";
 import { integer, refuseOption } from "../../internal/util/option_checks.ts";
 
@@ -45,15 +51,37 @@ export type ApplyStep<Signal = AbortSignal | undefined> = (
   signal: Signal,
 ) => Promise<RateLimitGrant>;
 
-/** Creates a store from its one operation. */
-export function createStore(applyStep: ApplyStep): Required<RateLimitStore> {
-  return {
+/** A booking whose windows have their stored names. */
+export interface BookingStep extends Booking {
+  readonly windows: readonly (BookingWindow & Pick<Step, "grainMs">)[];
+}
+
+/** Applies a booking atomically. Resolves to undefined if the store cannot. */
+export type ApplyBooking<Signal = AbortSignal | undefined> = (
+  booking: BookingStep,
+  signal: Signal,
+) => Promise<BookingResult | undefined>;
+
+/** Creates a store from its operations. */
+export function createStore(
+  applyStep: ApplyStep,
+  applyBooking?: ApplyBooking,
+): Required<RateLimitStore> {
+  const store: Required<BookingStore> = {
+    async book({ windows, messages }, signal) {
+      // A copy with its own `take` expects every start to pass through that.
+      if (this.take !== take) return undefined;
+      const stored = await Promise.all(windows.map(async ({ name, max, perMs }) => (
+        { name: await toStoreKey(name), ...toStoredLimit(max, perMs) }
+      )));
+      signal?.throwIfAborted();
+      return await applyBooking?.({ windows: stored, messages }, signal);
+    },
     async take(name, { count, max, perMs: requestedPerMs, whole, signal }) {
       integer(0)("count", count);
       integer(1)("max", max);
       integer(1)("perMs", requestedPerMs);
-      const perMs = Math.min(requestedPerMs, MAX_SPAN_MS);
-      const grainMs = max > MAX_ENTRIES ? Math.ceil(perMs / MAX_ENTRIES) : 1;
+      const { perMs, grainMs } = toStoredLimit(max, requestedPerMs);
       const key = await toStoreKey(name);
       signal?.throwIfAborted();
       const minCount = whole ? count : 1;
@@ -69,6 +97,16 @@ export function createStore(applyStep: ApplyStep): Required<RateLimitStore> {
       await applyStep(await toStoreKey(name), step, undefined);
     },
   };
+  const { take } = store;
+  return store;
+}
+
+function toStoredLimit(
+  max: number,
+  requestedPerMs: number,
+): Pick<Step, "max" | "perMs" | "grainMs"> {
+  const perMs = Math.min(requestedPerMs, MAX_SPAN_MS);
+  return { max, perMs, grainMs: max > MAX_ENTRIES ? Math.ceil(perMs / MAX_ENTRIES) : 1 };
 }
 
 function toStoreKey(name: string): Promise<string> {

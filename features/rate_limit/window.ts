@@ -8,8 +8,9 @@
  * @module
  */
 
+import type { BookingRefusal, BookingResult } from "../../runtime/api/booking.ts";
 import { type RateLimitGrant, withUnused } from "../../runtime/api/rate_limit_store.ts";
-import type { Step } from "./step.ts";
+import type { BookingStep, Step } from "./step.ts";
 
 /** A number of starts that expire at the same time. */
 type Entry = readonly [endsAtMs: number, starts: number];
@@ -55,6 +56,42 @@ export function advance(
     freeAtMs = Math.max(freeAtMs, endsAtMs);
   }
   return { window, grant: withUnused({ taken, left: 0, waitMs: freeAtMs - nowMs }, unused) };
+}
+
+/**
+ * Counts each message of a booking in all its windows or in none.
+ *
+ * @param previous The stored windows, in the order of `booking.windows`.
+ * @returns The new windows, the starts that were added to each, and the store's answer.
+ */
+export function book(
+  previous: readonly Window[],
+  { windows: limits, messages }: BookingStep,
+  nowMs: number,
+): { readonly windows: Window[]; readonly added: number[]; readonly result: BookingResult } {
+  const windows = [...previous];
+  const added = limits.map(() => 0);
+  const lookedFor = limits.map(() => 0);
+  const step = (index: number, count: number, max = limits[index]!.max) =>
+    advance(windows[index]!, { ...limits[index]!, max, count, minCount: count, pauseMs: 0 }, nowMs);
+  const refusals: (BookingRefusal | undefined)[] = [];
+  for (const { charges, onlyLooks, follows } of messages) {
+    let refusal = follows.map((index) => refusals[index]).find(Boolean);
+    for (const { window, cost } of charges) {
+      if (refusal) break;
+      // The cost fits exactly when a limit that is lower by `cost - 1` has a start left.
+      const max = cost === 0 ? Infinity : limits[window]!.max - cost + 1;
+      const { left, waitMs } = step(window, 0, Math.max(1, max)).grant;
+      if (left <= lookedFor[window]! || max < 1) refusal = { window, waitMs };
+    }
+    refusals.push(refusal);
+    for (const { window, cost } of refusal ? [] : charges) {
+      (onlyLooks ? lookedFor : added)[window]! += cost;
+      if (!onlyLooks) windows[window] = step(window, cost).window;
+    }
+  }
+  const states = limits.map((_, index) => step(index, 0).grant);
+  return { windows, added, result: { refusals, states } };
 }
 
 /** Returns the time from which a window no longer limits anything, and so may be deleted. */

@@ -136,6 +136,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "api/options.ts",
     "api/plugin.ts",
     "api/publish_options.ts",
+    "api/booking.ts",
     "api/rate_limit_store.ts",
     "api/repeated_plugins.ts",
     "api/text_encryption.ts",

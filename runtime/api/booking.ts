@@ -1,0 +1,72 @@
+/**
+ * The internal method `book` of the built-in rate limit stores, which decides on several messages
+ * under several limits in one atomic step. A _window_ holds the starts and the pause of one name,
+ * exactly as `take` and `pause` keep them.
+ *
+ * @module
+ */
+
+import type { PausedGrant, RateLimitStore } from "./rate_limit_store.ts";
+
+/** A window and its limit. `name` is the one that `take` and `pause` are given. */
+export interface BookingWindow {
+  readonly name: string;
+  readonly max: number;
+  readonly perMs: number;
+}
+
+/** What a message needs from one window. */
+export interface BookingCharge {
+  /** An index into `Booking.windows`. A message names each window at most once. */
+  readonly window: number;
+  /** The number of starts. With 0, the window is a _guard_: it refuses only while it is paused. */
+  readonly cost: number;
+}
+
+/** A message, which is counted in all its windows or in none. */
+export interface BookingMessage {
+  /** The first of these whose window is paused, or has no room for the cost, refuses the message. */
+  readonly charges: readonly BookingCharge[];
+  /** If true, nothing is stored. The later messages of this booking still cannot use its room. */
+  readonly onlyLooks: boolean;
+  /** Indexes of earlier messages. It shares the refusal of the first of them that has one. */
+  readonly follows: readonly number[];
+}
+
+/** The messages are decided in their order. A refusal does not stop the later ones. */
+export interface Booking {
+  /** Their names are distinct. There is at least one, and no message needs to refer to it. */
+  readonly windows: readonly BookingWindow[];
+  readonly messages: readonly BookingMessage[];
+}
+
+/** Why a message was not counted. */
+export interface BookingRefusal {
+  /** An index into `Booking.windows`. */
+  readonly window: number;
+  /**
+   * The time until the window's pause is over and the cost fits, given the messages counted so far.
+   * It is 0 if only messages that look are in the way. A cost above `max` waits for an empty window.
+   */
+  readonly waitMs: number;
+}
+
+/** What a `take` of no starts would answer. */
+export type WindowState = Omit<PausedGrant, "taken">;
+
+export interface BookingResult {
+  /** For each message, its refusal, or undefined if it may start. */
+  readonly refusals: readonly (BookingRefusal | undefined)[];
+  /** For each window, its state after the booking. */
+  readonly states: readonly WindowState[];
+}
+
+/** A store that may be able to book. */
+export interface BookingStore extends RateLimitStore {
+  /**
+   * Resolves to undefined, with nothing counted, if this store cannot book: its `take` has been
+   * replaced, or its keys are on different servers. The caller then uses `take` from there on.
+   * It must be called as a method, because it inspects `this.take`.
+   */
+  book?(booking: Booking, signal?: AbortSignal): Promise<BookingResult | undefined>;
+}

@@ -203,6 +203,8 @@ for (const queues of [[], ["mail"]]) {
 const QUEUE_NAMES = [
   { what: "a mistyped name", queue: "mial", gap: /queue 'mial': .* data in 'mail'/ },
   { what: "a mistyped queue of timers", queue: "remidners", gap: /data in 'reminders'/ },
+  { what: "a name that is closer to another queue", queue: "mail-e", gap: /data in 'mail'/ },
+  { what: "two names with a comma", queue: "mail,reports", gap: /the broker has no such queue/ },
   { what: "a wildcard", queue: "*", gap: /queue '\*': the broker has no such queue/ },
   { what: "an empty queue whose name is similar to another customer's", queue: "exports" },
 ];
@@ -215,6 +217,7 @@ for (const { what, queue, gap } of QUEUE_NAMES) {
     await bq.publish(MAIL, { customer: 4711 }, { queue: "mail" });
     await bq.publish(MAIL, { customer: 4711 }, { queue: "reminders", delayMs: HOUR_MS });
     await bq.publish(MAIL, { customer: 8 }, { queue: "reports" });
+    await bq.publish(MAIL, { customer: 8 }, { queue: "mail-eu" });
     await bq.close();
 
     const ran = await runBq(["erase", queue, "--where", "data.customer=4711", "--yes"], {

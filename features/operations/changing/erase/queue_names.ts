@@ -29,15 +29,16 @@ export async function misnamedQueueGaps(erasure: Erasure): Promise<ErasureGap[]>
     const { absenceText, isMissing } = await survey.checkQueue(queue);
     if (absenceText === undefined) continue;
     const nextStep = "Correct the name, or leave it out.";
-    if (isMissing || queue.includes("*")) {
+    if (isMissing || /[*,]/.test(queue)) {
       const hint = await survey.hintFor(queue);
       gaps.push(queueGap(queue, "hidden", "the broker has no such queue", nextStep + hint));
     } else if (removesInPlace(bq.transport)) {
       // On Redis an empty queue has no key, so only data under a similar name shows a mistake.
       unnamedQueues ??= [...timerQueues, ...await listQueues(erasure)]
         .filter((name) => !queues.includes(name));
-      const similarName = nearest(queue, unnamedQueues);
-      if (similarName === undefined || !await hasCustomerData(erasure, similarName)) continue;
+      const similarNames = unnamedQueues.filter((name) => nearest(queue, [name]) !== undefined);
+      const similarName = await findQueueWithData(erasure, similarNames);
+      if (similarName === undefined) continue;
       const text = `it is empty or misnamed, and the customer has data in '${similarName}'`;
       gaps.push(queueGap(queue, "hidden", text, nextStep));
     }
@@ -54,9 +55,11 @@ async function listQueues({ bq, tracker }: Erasure): Promise<string[]> {
   return listed?.pairs.map(({ queue }) => queue) ?? [];
 }
 
-async function hasCustomerData(erasure: Erasure, queue: string): Promise<boolean> {
+async function findQueueWithData(erasure: Erasure, queues: string[]): Promise<string | undefined> {
+  if (queues.length === 0) return undefined;
   // The messages of a queue that is not erased must not affect the erasure's own field checks.
   const fieldChecks = new FieldChecks(erasure.customer);
-  const { sightings } = await new MessageSearch({ ...erasure, fieldChecks }, [queue]).run();
-  return sightings.length > 0;
+  const { sightings } = await new MessageSearch({ ...erasure, fieldChecks }, [...new Set(queues)])
+    .run();
+  return sightings[0]?.traits.queue;
 }

@@ -7,7 +7,7 @@
 import type { Clock } from "../../core/clock.ts";
 import type { RateLimitStore } from "../../runtime/api/rate_limit_store.ts";
 import { createStore } from "./step.ts";
-import { advance, book, endOf, type Window } from "./window.ts";
+import { advance, endOf, type Window } from "./window.ts";
 
 const EMPTY_WINDOW: Window = { entries: [], pausedUntilMs: 0 };
 
@@ -19,17 +19,11 @@ export class MemoryWindows {
 
   /** Returns a store that counts in these windows, by `clock`. */
   store(clock: Clock): Required<RateLimitStore> {
-    return createStore((name, step) => {
+    return createStore((step) => {
       const nowMs = Math.floor(clock.now());
-      const { window, grant } = advance(this.#windowsByName.get(name) ?? EMPTY_WINDOW, step, nowMs);
-      this.#windowsByName.set(name, window);
-      if (this.#windowsByName.size > this.#purgeAtSize) this.#purge(nowMs);
-      return Promise.resolve(grant);
-    }, (booking) => {
-      const nowMs = Math.floor(clock.now());
-      const names = booking.windows.map(({ name }) => name);
+      const names = step.windows.map(({ name }) => name);
       const previous = names.map((name) => this.#windowsByName.get(name) ?? EMPTY_WINDOW);
-      const { windows, result } = book(previous, booking, nowMs);
+      const { windows, result } = advance(previous, step, nowMs);
       names.forEach((name, index) => this.#windowsByName.set(name, windows[index]!));
       if (this.#windowsByName.size > this.#purgeAtSize) this.#purge(nowMs);
       return Promise.resolve(result);

@@ -5,7 +5,9 @@
  * @module
  */
 
+import { messageOf } from "../../core/thrown.ts";
 import { createCommandSender, type RedisStoreClient } from "../idempotency/redis_client.ts";
+import type { BookingStore } from "../../runtime/api/booking.ts";
 import type { RateLimitStore } from "../../runtime/api/rate_limit_store.ts";
 import { checkOptions, namePart } from "../../internal/util/option_checks.ts";
 import { stepByScript } from "./script.ts";
@@ -46,8 +48,23 @@ export function redisRateLimitStore(
 ): Required<RateLimitStore> {
   const send = createCommandSender(client);
   const { prefix = DEFAULT_PREFIX } = checkOptions(options, { prefix: namePart });
-  return createStore(stepByScript(({ source }, name, args) => {
-    const key = prefix + name;
-    return send(["EVAL", source, "1", key, ...args], key);
+  const store = createStore(stepByScript(({ source }, names, stepJson) => {
+    const keys = names.map((name) => prefix + name);
+    return send(["EVAL", source, `${keys.length}`, ...keys, stepJson], keys[0]!);
   }));
+  let hasSeveralSlots = false;
+  // A booking is its own probe: a cluster refuses keys of different slots before the script runs.
+  const probingStore: Required<BookingStore> = {
+    ...store,
+    async book(booking, signal) {
+      try {
+        return hasSeveralSlots ? undefined : await store.book.call(this, booking, signal);
+      } catch (error) {
+        if (!/CROSSSLOT|same (hash )?slot/i.test(messageOf(error))) throw error;
+        hasSeveralSlots = true;
+        return undefined;
+      }
+    },
+  };
+  return probingStore;
 }

@@ -78,9 +78,7 @@ export function sqlRateLimitStore(
     adviseMigration(error, { table: tableName.table, call: "migrate() on the rate limit store" });
   });
   return {
-    ...createStore((name, step, signal) =>
-      table.apply(executor, name, step, signal).catch(adviseAndRethrow)
-    ),
+    ...createStore((step, signal) => table.apply(executor, step, signal).catch(adviseAndRethrow)),
     migrate: () =>
       runMigration(async () => {
         for (const sql of await migrationStatements(executor, tableName)) {

@@ -1,14 +1,15 @@
 /**
- * The code that the built-in rate limit stores share. It validates `take` and `pause`, and
- * turns both into a _step_, the one atomic operation that each store implements. A _start_ is
- * permission for one message to begin; `window.ts` explains how starts are counted.
+ * The code that the built-in rate limit stores share. It turns `book`, `take` and `pause` into a
+ * _step_, the one atomic operation that each store implements. A _start_ is permission for one
+ * message to begin; `window.ts` explains how starts are counted.
  *
  * @module
  */
 
 import { storedId } from "../idempotency/store.ts";
 import type {
-  Booking,
+  BookingCharge,
+  BookingMessage,
   BookingResult,
   BookingStore,
   BookingWindow,
@@ -29,84 +30,77 @@ const MAX_ENTRIES = 1_000;
 /** Periods and pauses are capped at this (over 300 years), so that times stay exact integers. */
 const MAX_SPAN_MS = 1e13;
 
-/** One atomic update of a limit's window. Every member is an integer. */
-export interface Step {
-  /** The number of starts requested. */
-  readonly count: number;
-  /** The limit: at most `max` starts in any period of `perMs`. */
-  readonly max: number;
-  readonly perMs: number;
+/** A window under its stored name. */
+export interface StepWindow extends BookingWindow {
   /** Start times are rounded up to a multiple of this. Starts at the same time share an entry. */
   readonly grainMs: number;
-  /** How long to grant nothing, from now; 0 for no pause. */
-  readonly pauseMs: number;
-  /** The fewest starts that are worth granting: `count` for a whole grant, and otherwise 1. */
-  readonly minCount: number;
 }
 
-/** Applies a step to the window that is stored under `name`. */
+interface StepMessage extends BookingMessage {
+  /** If `cost` fits, a charge with `upTo` takes as many starts as fit, up to that number. */
+  readonly charges: readonly (BookingCharge & { readonly upTo?: number })[];
+}
+
+/** One atomic update of some windows: a `Booking`, or a pause. Every number is an integer. */
+export interface Step {
+  readonly windows: readonly StepWindow[];
+  readonly messages: readonly StepMessage[];
+  /** How long the windows grant nothing, from now; 0 for no pause. */
+  readonly pauseMs: number;
+}
+
+/** In each state, `taken` is the number of starts that the step has added to the window. */
+export interface StepResult extends BookingResult {
+  readonly states: readonly RateLimitGrant[];
+}
+
+/** Applies a step to the stored windows. */
 export type ApplyStep<Signal = AbortSignal | undefined> = (
-  name: string,
   step: Step,
   signal: Signal,
-) => Promise<RateLimitGrant>;
+) => Promise<StepResult>;
 
-/** A booking whose windows have their stored names. */
-export interface BookingStep extends Booking {
-  readonly windows: readonly (BookingWindow & Pick<Step, "grainMs">)[];
-}
-
-/** Applies a booking atomically. Resolves to undefined if the store cannot. */
-export type ApplyBooking<Signal = AbortSignal | undefined> = (
-  booking: BookingStep,
-  signal: Signal,
-) => Promise<BookingResult | undefined>;
-
-/** Creates a store from its operations. */
-export function createStore(
-  applyStep: ApplyStep,
-  applyBooking?: ApplyBooking,
-): Required<RateLimitStore> {
-  const store: Required<BookingStore> = {
+/** Creates a store from its one operation. */
+export function createStore(applyStep: ApplyStep): Required<BookingStore> {
+  const apply = async (
+    limits: readonly BookingWindow[],
+    { messages = [], pauseMs = 0 }: Partial<Step>,
+    signal?: AbortSignal,
+  ): Promise<StepResult> => {
+    const windows = await Promise.all(limits.map(toStepWindow));
+    signal?.throwIfAborted();
+    return await applyStep({ windows, messages, pauseMs }, signal);
+  };
+  const take: RateLimitStore["take"] = async (name, { count, max, perMs, whole, signal }) => {
+    integer(0)("count", count);
+    const charges = [{ window: 0, cost: whole ? count : 1, upTo: count }];
+    const messages = count > 0 ? [{ charges, onlyLooks: false, follows: [] }] : [];
+    return (await apply([{ name, max, perMs }], { messages }, signal)).states[0]!;
+  };
+  return {
+    take,
     async book({ windows, messages }, signal) {
       // A copy with its own `take` expects every start to pass through that.
-      if (this.take !== take) return undefined;
-      const stored = await Promise.all(windows.map(async ({ name, max, perMs }) => (
-        { name: await toStoreKey(name), ...toStoredLimit(max, perMs) }
-      )));
-      signal?.throwIfAborted();
-      return await applyBooking?.({ windows: stored, messages }, signal);
-    },
-    async take(name, { count, max, perMs: requestedPerMs, whole, signal }) {
-      integer(0)("count", count);
-      integer(1)("max", max);
-      integer(1)("perMs", requestedPerMs);
-      const { perMs, grainMs } = toStoredLimit(max, requestedPerMs);
-      const key = await toStoreKey(name);
-      signal?.throwIfAborted();
-      const minCount = whole ? count : 1;
-      return await applyStep(key, { count, max, perMs, grainMs, pauseMs: 0, minCount }, signal);
+      return this.take === take ? await apply(windows, { messages }, signal) : undefined;
     },
     async pause(name, forMs) {
       if (typeof forMs !== "number" || !(forMs >= 0)) {
         refuseOption("forMs", forMs, "a number of at least 0");
       }
       const pauseMs = Math.min(Math.ceil(forMs), MAX_SPAN_MS);
-      // A pause requests no starts, so `max`, `perMs` and `grainMs` are only placeholders.
-      const step = { count: 0, max: 1, perMs: 1, grainMs: 1, pauseMs, minCount: 1 };
-      await applyStep(await toStoreKey(name), step, undefined);
+      // A pause requests no starts, so `max` and `perMs` are only placeholders.
+      await apply([{ name, max: 1, perMs: 1 }], { pauseMs });
     },
   };
-  const { take } = store;
-  return store;
 }
 
-function toStoredLimit(
-  max: number,
-  requestedPerMs: number,
-): Pick<Step, "max" | "perMs" | "grainMs"> {
-  const perMs = Math.min(requestedPerMs, MAX_SPAN_MS);
-  return { max, perMs, grainMs: max > MAX_ENTRIES ? Math.ceil(perMs / MAX_ENTRIES) : 1 };
+async function toStepWindow(window: BookingWindow): Promise<StepWindow> {
+  const { name, max, isKeyed } = window;
+  integer(1)("max", max);
+  integer(1)("perMs", window.perMs);
+  const perMs = Math.min(window.perMs, MAX_SPAN_MS);
+  const grainMs = max > MAX_ENTRIES ? Math.ceil(perMs / MAX_ENTRIES) : 1;
+  return { name: await toStoreKey(name), max, perMs, grainMs, isKeyed };
 }
 
 function toStoreKey(name: string): Promise<string> {

@@ -8,9 +8,9 @@
  * @module
  */
 
-import type { BookingRefusal, BookingResult } from "../../runtime/api/booking.ts";
+import type { BookingRefusal } from "../../runtime/api/booking.ts";
 import { type RateLimitGrant, withUnused } from "../../runtime/api/rate_limit_store.ts";
-import type { BookingStep, Step } from "./step.ts";
+import type { Step, StepResult, StepWindow } from "./step.ts";
 
 /** A number of starts that expire at the same time. */
 type Entry = readonly [endsAtMs: number, starts: number];
@@ -22,76 +22,98 @@ export interface Window {
 }
 
 /**
- * Drops expired entries, applies any pause, and grants as many of the requested starts as fit.
+ * Drops expired entries, applies any pause, and counts each message in all its windows or in none.
  *
+ * @param previous The stored windows, in the order of `step.windows`.
  * @param nowMs The current time, rounded down. Starts and pauses count from the next millisecond,
  *   so that none expires early.
  */
 export function advance(
-  previous: Window,
-  { count, max, perMs, grainMs, pauseMs, minCount }: Step,
+  previous: readonly Window[],
+  step: Step,
   nowMs: number,
-): { readonly window: Window; readonly grant: RateLimitGrant } {
-  const entries = previous.entries.filter(([endsAtMs]) => endsAtMs > nowMs);
-  const pausedUntilMs = Math.max(previous.pausedUntilMs, pauseMs > 0 ? nowMs + 1 + pauseMs : 0);
-  const isPaused = pausedUntilMs > nowMs;
-  let used = entries.reduce((sum, [, starts]) => sum + starts, 0);
-  const taken = isPaused || max - used < minCount ? 0 : Math.min(count, max - used);
-  if (taken > 0) {
-    const endsAtMs = Math.ceil((nowMs + 1) / grainMs) * grainMs + perMs;
-    // Merge into the newest entry unless it expires sooner. That keeps the entries sorted even if
-    // the clock has gone back.
-    const mergeTarget = (entries.at(-1)?.[0] ?? 0) >= endsAtMs ? entries.pop() : undefined;
-    entries.push(mergeTarget ? [mergeTarget[0], mergeTarget[1] + taken] : [endsAtMs, taken]);
-    used += taken;
+): { readonly windows: readonly Window[]; readonly result: StepResult } {
+  const windows = step.windows.map((limit, index) =>
+    new WindowUpdate(previous[index]!, limit, step.pauseMs, nowMs)
+  );
+  const refusals: (BookingRefusal | undefined)[] = [];
+  for (const { charges, onlyLooks, follows } of step.messages) {
+    const unmet = charges.find(({ window, cost }) => !windows[window]!.admits(cost));
+    const refusal = follows.map((index) => refusals[index]).find(Boolean) ??
+      (unmet && { window: unmet.window, waitMs: windows[unmet.window]!.waitMsFor(unmet.cost) });
+    refusals.push(refusal);
+    for (const { window, cost, upTo = cost } of refusal ? [] : charges) {
+      if (onlyLooks) windows[window]!.reserved += cost;
+      else if (cost > 0) windows[window]!.takeUpTo(upTo);
+    }
   }
-  const window = { entries, pausedUntilMs };
-  if (!isPaused && used < max) return { window, grant: { taken, left: max - used, waitMs: 0 } };
-  const unused = max - used; // During a pause, the starts that remain for afterwards.
-  let freeAtMs = pausedUntilMs;
-  // Find when the next start is possible. If `max` was lowered, several entries may have to expire.
-  for (const [endsAtMs, starts] of entries) {
-    if (used < max) break;
-    used -= starts;
-    freeAtMs = Math.max(freeAtMs, endsAtMs);
-  }
-  return { window, grant: withUnused({ taken, left: 0, waitMs: freeAtMs - nowMs }, unused) };
+  return {
+    windows: windows.map(({ entries, pausedUntilMs }) => ({ entries, pausedUntilMs })),
+    result: { refusals, states: windows.map((window) => window.toGrant()) },
+  };
 }
 
-/**
- * Counts each message of a booking in all its windows or in none.
- *
- * @param previous The stored windows, in the order of `booking.windows`.
- * @returns The new windows, the starts that were added to each, and the store's answer.
- */
-export function book(
-  previous: readonly Window[],
-  { windows: limits, messages }: BookingStep,
-  nowMs: number,
-): { readonly windows: Window[]; readonly added: number[]; readonly result: BookingResult } {
-  const windows = [...previous];
-  const added = limits.map(() => 0);
-  const lookedFor = limits.map(() => 0);
-  const step = (index: number, count: number, max = limits[index]!.max) =>
-    advance(windows[index]!, { ...limits[index]!, max, count, minCount: count, pauseMs: 0 }, nowMs);
-  const refusals: (BookingRefusal | undefined)[] = [];
-  for (const { charges, onlyLooks, follows } of messages) {
-    let refusal = follows.map((index) => refusals[index]).find(Boolean);
-    for (const { window, cost } of charges) {
-      if (refusal) break;
-      // The cost fits exactly when a limit that is lower by `cost - 1` has a start left.
-      const max = cost === 0 ? Infinity : limits[window]!.max - cost + 1;
-      const { left, waitMs } = step(window, 0, Math.max(1, max)).grant;
-      if (left <= lookedFor[window]! || max < 1) refusal = { window, waitMs };
-    }
-    refusals.push(refusal);
-    for (const { window, cost } of refusal ? [] : charges) {
-      (onlyLooks ? lookedFor : added)[window]! += cost;
-      if (!onlyLooks) windows[window] = step(window, cost).window;
-    }
+/** A copy of a window, which one step changes. */
+class WindowUpdate implements Window {
+  readonly entries: Entry[];
+  readonly pausedUntilMs: number;
+  /** The room that is set aside for the messages that only look. */
+  reserved = 0;
+  readonly #limit: StepWindow;
+  readonly #nowMs: number;
+  /** `max` minus the starts in `entries`. It is negative if `max` was lowered. */
+  #room: number;
+  #taken = 0;
+
+  constructor(previous: Window, limit: StepWindow, pauseMs: number, nowMs: number) {
+    this.entries = previous.entries.filter(([endsAtMs]) => endsAtMs > nowMs);
+    this.pausedUntilMs = Math.max(previous.pausedUntilMs, pauseMs > 0 ? nowMs + 1 + pauseMs : 0);
+    this.#limit = limit;
+    this.#nowMs = nowMs;
+    this.#room = this.entries.reduce((room, [, starts]) => room - starts, limit.max);
   }
-  const states = limits.map((_, index) => step(index, 0).grant);
-  return { windows, added, result: { refusals, states } };
+
+  admits(cost: number): boolean {
+    return this.pausedUntilMs <= this.#nowMs && (cost === 0 || cost <= this.#room - this.reserved);
+  }
+
+  /** Returns the time until the pause is over, and `cost` fits or the window is empty. */
+  waitMsFor(cost: number): number {
+    let freeAtMs = Math.max(this.#nowMs, this.pausedUntilMs);
+    let room = this.#room;
+    for (const [endsAtMs, starts] of this.entries) {
+      if (cost === 0 || cost <= room) break;
+      room += starts;
+      freeAtMs = Math.max(freeAtMs, endsAtMs);
+    }
+    return freeAtMs - this.#nowMs;
+  }
+
+  takeUpTo(count: number): void {
+    const { grainMs, perMs } = this.#limit;
+    const starts = Math.min(count, this.#room);
+    const endsAtMs = Math.ceil((this.#nowMs + 1) / grainMs) * grainMs + perMs;
+    // Merge into the newest entry unless it expires sooner. That keeps the entries sorted even if
+    // the clock has gone back.
+    const newest = (this.entries.at(-1)?.[0] ?? 0) >= endsAtMs ? this.entries.pop() : undefined;
+    this.entries.push(newest ? [newest[0], newest[1] + starts] : [endsAtMs, starts]);
+    this.#room -= starts;
+    this.#taken += starts;
+  }
+
+  toGrant(): RateLimitGrant {
+    const waitMs = this.waitMsFor(1);
+    const grant = { taken: this.#taken, left: waitMs > 0 ? 0 : this.#room, waitMs };
+    return waitMs > 0 ? withUnused(grant, this.#room) : grant;
+  }
+}
+
+/** Returns the window without `count` of the starts that expire at `endsAtMs`. */
+export function withoutStarts(window: Window, endsAtMs: number, count: number): Window {
+  const entries = window.entries
+    .map(([atMs, starts]): Entry => [atMs, atMs === endsAtMs ? starts - count : starts])
+    .filter(([, starts]) => starts > 0);
+  return { ...window, entries };
 }
 
 /** Returns the time from which a window no longer limits anything, and so may be deleted. */

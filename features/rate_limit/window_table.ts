@@ -2,9 +2,11 @@
  * Counts rate limits in a table, for `sqlRateLimitStore` and the SQL companion. Each limit is one
  * row, which holds its sliding window (see `window.ts`). Updates use optimistic concurrency:
  *
- * 1. Read the row, its `revision` and the database's time.
- * 2. Compute the new window in this process. A request that changes nothing ends here.
- * 3. Write the row if its revision is unchanged. Otherwise back off and start again.
+ * 1. Read each row of the step, with its `revision` and the database's time.
+ * 2. Compute the new windows in this process. A step that changes nothing ends here.
+ * 3. Write each changed row if its revision is unchanged.
+ * 4. If another writer came first, subtract the starts from the rows that were written, back off,
+ *    and start again. A failure between the writes wastes starts, but never exceeds a limit.
  *
  * The database user needs permission to select, insert, update and delete, on the primary.
  *
@@ -15,14 +17,20 @@ import { systemClock, systemRandom } from "../../core/clock.ts";
 import { ConnectionError } from "../../core/errors.ts";
 import { codeOf } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
-import type { RateLimitGrant } from "../../runtime/api/rate_limit_store.ts";
 import { isConflict, retryOnConflict } from "../../internal/sql/conflicts.ts";
 import type { SqlDialect, SqlRunner } from "../../internal/sql/executor.ts";
 import { queryStoreRows } from "../../internal/sql/names.ts";
 import { missingColumnError, type TableName } from "../../internal/sql/store_table.ts";
 import { buildStatements, PURGE_ROWS, type Statements } from "./sql_text.ts";
-import type { Step } from "./step.ts";
-import { advance, endOf, entriesFromText, entriesToText, type Window } from "./window.ts";
+import type { Step, StepResult, StepWindow } from "./step.ts";
+import {
+  advance,
+  endOf,
+  entriesFromText,
+  entriesToText,
+  type Window,
+  withoutStarts,
+} from "./window.ts";
 
 /** After this many new rows, a store deletes up to {@linkcode PURGE_ROWS} expired rows. */
 const INSERTS_BETWEEN_PURGES = 100;
@@ -32,6 +40,18 @@ const EXPIRY_GRAIN_MS = 1_000;
 const MAX_TRIES = 200;
 /** Maximum backoff between those tries. */
 const MAX_BACKOFF_MS = 50;
+
+/** A window as it was read. A null `revision` means that it has no row. */
+interface Row {
+  readonly window: Window;
+  readonly revision: string | null;
+  readonly nowMs: number;
+}
+
+/** A row's new window, which has `taken` more starts in its newest entry. */
+interface Change extends StepWindow, Omit<Row, "nowMs"> {
+  readonly taken: number;
+}
 
 /** One table of limits. The statements of each call run on the `db` that it is given. */
 export class WindowTable {
@@ -55,20 +75,52 @@ export class WindowTable {
     }
   }
 
-  async apply(
-    db: SqlRunner,
-    name: string,
-    step: Step,
-    signal?: AbortSignal,
-  ): Promise<RateLimitGrant> {
+  async apply(db: SqlRunner, step: Step, signal?: AbortSignal): Promise<StepResult> {
     // Purge first, so that the purge does not delay a start that has already been counted.
     if (this.#insertsUntilPurge <= 0) await this.#deleteExpired(db);
-    for (let tries = 1; tries <= MAX_TRIES; tries++) {
-      const { before: oldWindow, revision, nowMs } = await this.#read(db, name);
+    return await this.#retryLostRaces(async () => {
+      const rows = await Promise.all(step.windows.map(({ name }) => this.#read(db, name)));
       signal?.throwIfAborted();
-      const { window: newWindow, grant } = advance(oldWindow, step, nowMs);
-      const isUnchanged = grant.taken === 0 && newWindow.pausedUntilMs === oldWindow.pausedUntilMs;
-      if (isUnchanged || await this.#tryWrite(db, name, newWindow, revision)) return grant;
+      const nowMs = Math.max(...rows.map(({ nowMs }) => nowMs));
+      const { windows, result } = advance(rows.map(({ window }) => window), step, nowMs);
+      const changes = step.windows.flatMap((limit, index) => {
+        const [row, window, { taken }] = [rows[index]!, windows[index]!, result.states[index]!];
+        const isUnchanged = taken === 0 && window.pausedUntilMs === row.window.pausedUntilMs;
+        return isUnchanged ? [] : [{ ...limit, window, revision: row.revision, taken }];
+      });
+      return await this.#tryWriteAll(db, changes) && result;
+    });
+  }
+
+  /** Returns false, with no start counted, if another writer came first in any row. */
+  async #tryWriteAll(db: SqlRunner, changes: readonly Change[]): Promise<boolean> {
+    // Most races are for a row without a key. It goes first, so that losing it leaves nothing to undo.
+    const [first, ...others] = changes.toSorted((a, b) =>
+      Number(a.isKeyed ?? false) - Number(b.isKeyed ?? false) || a.perMs - b.perMs
+    );
+    if (first === undefined) return true;
+    const write = ({ name, window, revision }: Change) =>
+      this.#tryWrite(db, name, window, revision);
+    if (!await write(first)) return false;
+    const isWritten = await Promise.all(others.map(write));
+    if (isWritten.every(Boolean)) return true;
+    const written = [first, ...others.filter((_, index) => isWritten[index])];
+    await Promise.all(written.map((change) => this.#subtract(db, change)));
+    return false;
+  }
+
+  async #subtract(db: SqlRunner, { name, window: { entries }, taken }: Change): Promise<void> {
+    const [endsAtMs] = entries.at(-1)!;
+    await this.#retryLostRaces(async () => {
+      const { window, revision } = await this.#read(db, name);
+      return await this.#tryWrite(db, name, withoutStarts(window, endsAtMs, taken), revision);
+    });
+  }
+
+  async #retryLostRaces<T>(attempt: () => Promise<T | false>): Promise<T> {
+    for (let tries = 1; tries <= MAX_TRIES; tries++) {
+      const result = await attempt();
+      if (result !== false) return result;
       await systemClock.sleep(systemRandom() * Math.min(2 ** tries, MAX_BACKOFF_MS));
     }
     throw new ConnectionError(
@@ -78,14 +130,11 @@ export class WindowTable {
     );
   }
 
-  async #read(
-    db: SqlRunner,
-    name: string,
-  ): Promise<{ before: Window; revision: string | null; nowMs: number }> {
+  async #read(db: SqlRunner, name: string): Promise<Row> {
     const [row = {}] = await retryOnConflict(() => queryStoreRows(db, this.#sql.read, [name]));
     if (row["now_ms"] === undefined) throw missingColumnError(row);
     return {
-      before: {
+      window: {
         entries: entriesFromText(String(row["starts"] ?? "[]")),
         pausedUntilMs: Number(row["paused_until"] ?? 0),
       },
@@ -94,7 +143,7 @@ export class WindowTable {
     };
   }
 
-  /** Returns false if another writer came first. A null `revision` means that no row was read. */
+  /** Returns false if another writer came first. */
   async #tryWrite(
     db: SqlRunner,
     name: string,

@@ -13,6 +13,8 @@ export interface BookingWindow {
   readonly name: string;
   readonly max: number;
   readonly perMs: number;
+  /** Whether `name` contains a message's key. If omitted, a store guesses that from the name. */
+  readonly isKeyed?: boolean | undefined;
 }
 
 /** What a message needs from one window. */

@@ -6,6 +6,7 @@
 
 import type { Clock } from "../../../core/clock.ts";
 import { BabelQueueError } from "../../../core/errors.ts";
+import type { BookingStore } from "../../../runtime/api/booking.ts";
 import type { RateLimitStore } from "../../../runtime/api/rate_limit_store.ts";
 import type { Names } from "../store/names.ts";
 import type { CompanionStore } from "../store/store.ts";
@@ -28,8 +29,12 @@ export function sharedRateLimits(
   };
 }
 
-function withScope(limits: RateLimitStore | undefined, scope: string): RateLimitStore | undefined {
+function withScope(limits: BookingStore | undefined, scope: string): BookingStore | undefined {
   return limits && {
+    async book({ windows, messages }, signal) {
+      const scoped = windows.map((window) => ({ ...window, name: scope + window.name }));
+      return await limits.book?.({ windows: scoped, messages }, signal);
+    },
     take: (name, request) => limits.take(scope + name, request),
     ...(limits.pause && { pause: async (name, forMs) => await limits.pause!(scope + name, forMs) }),
   };

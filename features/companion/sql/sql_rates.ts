@@ -25,14 +25,14 @@ export function stepInTable(
 ): ApplyStep<AbortSignal> {
   const tableName = ratesTableName(base);
   const table = new WindowTable(dialect, tableName);
-  return async (name, step, signal) => {
+  return async (step, signal) => {
     const runner: SqlRunner = {
       dialect,
       query: (sql, values) => calls.read(signal, (db) => db.query(sql, values)),
       execute: (sql, values) => calls.write(signal, (tx) => tx.execute(sql, values)),
     };
     try {
-      return await table.apply(runner, name, step, signal);
+      return await table.apply(runner, step, signal);
     } catch (cause) {
       if (!isPermissionError(cause)) throw cause;
       throw new ConnectionError(

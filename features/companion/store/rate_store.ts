@@ -20,8 +20,8 @@ export function companionRateStore(
   applyStep: ApplyStep<AbortSignal>,
   clock: Clock = systemClock,
 ): RateLimitStore {
-  return createStore((name, step, signal) => {
-    const apply = (signal: AbortSignal) => applyStep(name, step, signal);
+  return createStore((step, signal) => {
+    const apply = (signal: AbortSignal) => applyStep(step, signal);
     return signal
       ? apply(signal)
       : withTimeout(CALL_TIMEOUT_MS, withoutStalls(clock), undefined, apply);

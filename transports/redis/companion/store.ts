@@ -77,11 +77,15 @@ type Condition = readonly [id: string, text: string, timerCount: number];
 export type CallKind = "ordinary" | "confirmed" | "counting";
 
 /**
- * Returns true for a name of the form `<limit>/<perMs>`. Its window has no expiry, so that a full
- * server cannot evict it. Windows named `<limit>/<perMs>/<key>` or by a digest expire, because their
- * number is unbounded, and a key may be personal data.
+ * Returns true for the window of a limit without a key. It has no expiry, so that a full server
+ * cannot evict it. The others expire, because their number is unbounded, and a key may be personal
+ * data. Only a booking says which kind a window is. Otherwise the name decides: `<limit>/<perMs>` is
+ * permanent, and `<limit>/<perMs>/<key>` and a digest are not.
  */
-function isPermanentWindow(name: string): boolean {
+function isPermanentWindow(
+  { name, isKeyed }: { readonly name: string; readonly isKeyed?: boolean | undefined },
+): boolean {
+  if (isKeyed !== undefined) return !isKeyed;
   // A key may itself end in digits.
   return /\/\d+$/.test(name) && !/\/\d+\//.test(name);
 }
@@ -356,18 +360,17 @@ export abstract class ScriptStore implements CompanionStore {
 
   rateLimits(clock: Clock = systemClock): RateLimitStore {
     // A step that is sent twice only wastes starts, so it is an `ordinary` call.
-    const applyStep = stepByScript<AbortSignal>(async (script, name, args, signal) => {
-      const keys = [this.keys.rate(name), this.keys.rateEnds];
-      if (isPermanentWindow(name)) args = [...args, name];
-      const reply = await this.#runList({ script, keys, args }, signal);
-      const [, , , , hasListedWindows] = reply;
+    const applyStep = stepByScript<AbortSignal>(async (script, names, stepJson, signal) => {
+      const keys = [...names.map(this.keys.rate), this.keys.rateEnds];
+      const reply = await this.#runList({ script, keys, args: [stepJson] }, signal);
+      const hasListedWindows = Number(reply[2]) === 1;
       if (hasListedWindows && clock.elapsed() >= this.#nextSweepAtMs) {
         this.#nextSweepAtMs = clock.elapsed() + SWEEP_INTERVAL_MS;
         // After a failure, the next sweep continues with the windows that are still listed.
         this.#sweepWindows(signal).catch(() => {});
       }
       return reply;
-    });
+    }, isPermanentWindow);
     return companionRateStore(applyStep, clock);
   }
 
@@ -378,9 +381,9 @@ export abstract class ScriptStore implements CompanionStore {
     for (;;) {
       const names = await this.#readKey(rateEnds, ["ZRANGE", "0", lastIndex], signal);
       if (names.length === 0) return;
-      const expiring = names.filter((name) => !isPermanentWindow(name));
+      const expiring = names.filter((name) => !isPermanentWindow({ name }));
       const keys = [rateEnds, ...expiring.map(rate)];
-      const args = [...expiring, ...names.filter(isPermanentWindow)];
+      const args = [...expiring, ...names.filter((name) => isPermanentWindow({ name }))];
       const removedCount = Number(await this.run({ script: scripts.SWEEP, keys, args }, signal));
       if (removedCount < MAX_WINDOWS_PER_SWEEP_CALL) return;
     }

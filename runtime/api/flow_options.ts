@@ -227,6 +227,8 @@ export interface Flow {
   readonly breaker: CircuitBreakerOptions | undefined;
   /** For a queue in a `priority` without weights: all its queues, highest first. */
   readonly strictOrder?: readonly string[] | undefined;
+  /** Set for a member of a weighted `priority`: the weights of all its queues. */
+  readonly weights?: ReadonlyMap<string, number> | undefined;
 }
 
 /** The default flow: one handler at a time, with no rate limit and no circuit breaker. */

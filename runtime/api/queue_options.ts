@@ -47,7 +47,7 @@ export interface ResolvedQueue {
 }
 
 /** The `max` of a limit that is never full, and only carries pauses. See `yieldLimitOf`. */
-const UNREACHABLE_MAX = 1_000_000_000;
+export const UNREACHABLE_MAX = 1_000_000_000;
 
 /** Returns the names in the option `queues` or `priority`. */
 export function queueNamesOf(option: Queues | undefined): string[] {
@@ -100,15 +100,22 @@ function ownOptionsOf(queue: string, value: unknown): FlowOptions {
 }
 
 /**
- * Returns the limit through which a queue makes the lower queues of _other_ workers yield to it
- * under a shared rate limit. They ask it before each start, and the higher queue pauses it. The
- * result is undefined unless the order is strict and such a limit exists.
+ * Returns the limit that a queue pauses while it lacks starts of a shared rate limit, so that the
+ * queues of _other_ workers yield to it. The result is undefined if no shared limit is without a key,
+ * and for the last queue of a strict order.
  */
 export function yieldLimitOf(queue: string, order: QueueOrder): RateLimitOptions | undefined {
   const limit = order.flow.rateLimits.find(({ key, shared, store }) => !key && (shared || store));
-  if (order.weights || limit === undefined || queue === order.queues.at(-1)) return undefined;
-  const { cost: _, ...countingStarts } = limit;
-  return { ...countingStarts, name: `${limit.name}>${queue}`, max: UNREACHABLE_MAX };
+  const isLast = !order.weights && queue === order.queues.at(-1);
+  return limit && !isLast ? yieldLimitFor(limit, queue) : undefined;
+}
+
+/** Returns a limit with the store and period of `limit`, which is never full, and is `owner`'s own. */
+export function yieldLimitFor(
+  { cost: _, ...limit }: RateLimitOptions,
+  owner: string,
+): RateLimitOptions {
+  return { ...limit, name: `${limit.name}>${owner}`, max: UNREACHABLE_MAX };
 }
 
 /** Returns true for a limit that `yieldLimitOf` has made. */
@@ -154,11 +161,15 @@ function resolveMember(queue: string, own: FlowOptions, order: QueueOrder): Flow
     const expected = `at most 'concurrency', which the queues in 'priority' share: ${concurrency}`;
     refuseOption(`queues.${queue}`, cap, expected);
   }
-  const higherQueues = order.queues.slice(0, order.queues.indexOf(queue));
+  const { queues, weights } = order;
+  if (weights) {
+    const weightByQueue = new Map(queues.map((name, index) => [name, weights[index]!]));
+    // A gate keeps its limits if it gets the same list again, and would then miss the weights.
+    return { ...flow, rateLimits: [...flow.rateLimits], weights: weightByQueue };
+  }
+  const higherQueues = queues.slice(0, queues.indexOf(queue));
   const yieldLimits = higherQueues.flatMap((higher) => yieldLimitOf(higher, order) ?? []);
-  // These come first, because a start that another limit has granted is not given back.
-  const rateLimits = [...yieldLimits, ...flow.rateLimits];
-  return { ...flow, rateLimits, strictOrder: order.weights ? undefined : order.queues };
+  return { ...flow, rateLimits: [...yieldLimits, ...flow.rateLimits], strictOrder: queues };
 }
 
 /** Gives an error about one of a queue's own options that option's full name. */

@@ -6,10 +6,12 @@
  *
  * 1. A refusal _promises_ the message the time at which it would fit if nothing else started.
  * 2. From that time on, the message is _overtaken_. If it still does not fit, it takes the counter's
- *    _turn_, which is a pause under a second name, in the client and in the limit's store.
- * 3. Only overtaken messages start during a turn. The turn lapses just after its message would fit.
- * 4. Under a backlog, ordinary messages are overtaken too, and would pass a _large_ one for ever. So
- *    a large message also pauses a third name, the _large turn_, which they wait for once.
+ *    _turn_: a pause under a second name, in the client and in the limit's store. The turn holds back
+ *    the messages that are not overtaken, and lapses just after its own message would fit.
+ * 3. Under a backlog, small messages are overtaken too, and would pass a _large_ one forever. So a
+ *    large message also takes the _large turn_, a third name, which they wait for once.
+ *
+ * `Standing` lists the states of a message, and the turn that each waits for.
  *
  * A turn is a lease that each try renews, so it soon ends if its message is cancelled or its worker
  * stops. Promises are kept by message id, so they outlast a requeue.
@@ -49,12 +51,23 @@ const MEAN_WEIGHT = 1 / 8;
 
 const MAX_REMEMBERED = 10_000;
 
+/**
+ * A message's state under one counter.
+ *
+ * - `ordinary`: not refused, or its promised time is still to come. It waits for the turn.
+ * - `yielding`: overtaken and small. It waits for the large turn, until its patience runs out.
+ * - `insisting`: overtaken, and large or out of patience. It waits for no turn in the store.
+ *
+ * In the last two states, it also waits for a large message of this queue with an older promise.
+ */
+type Standing = "ordinary" | "yielding" | "insisting";
+
 /** What a refused message was promised. Times are by `Clock.elapsed`. */
 interface PromisedStart {
   atMs: number;
   /** When the message first took the turn, or when `isDueForCheck` last returned true. */
   checkedAtMs?: number;
-  /** When an overtaken message stops waiting for large turns, which could follow each other. */
+  /** When its patience with large turns runs out, which could follow each other. Set by the first. */
   yieldsUntilMs?: number;
 }
 
@@ -157,30 +170,36 @@ export class CostTurns {
     return true;
   }
 
-  /** Asks the store for the turns that concern the deliveries. `turnWaitMs` then knows the answer. */
-  async readTurns(deliveries: readonly ActiveDelivery[], name: string): Promise<void> {
-    const turnNames = new Set<string>();
-    for (const active of deliveries) {
-      const isOvertaken = this.isOvertaken(active, name);
-      if (!isOvertaken) turnNames.add(turnNameOf(name));
-      else if (!this.#isLarge(active)) turnNames.add(largeTurnNameOf(name));
-    }
-    await Promise.all([...turnNames].map((turnName) => this.#store!.take(turnName, 0)));
+  #standingOf(active: ActiveDelivery, name: string): Standing {
+    if (!this.isOvertaken(active, name)) return "ordinary";
+    return this.#isLarge(active) || this.#patienceMs(active, name) <= 0 ? "insisting" : "yielding";
   }
 
-  /** Returns how long a delivery must wait for another message's turn, or 0. */
+  /** Returns how much longer an overtaken delivery would wait for large turns. */
+  #patienceMs(active: ActiveDelivery, name: string): number {
+    return (this.#promiseOf(active, name)!.yieldsUntilMs ?? Infinity) - this.#clock.elapsed();
+  }
+
+  /** Returns the name of the turn that holds a delivery back while it is paused, if there is one. */
+  turnAheadOf(active: ActiveDelivery, name: string): string | undefined {
+    const standing = this.#standingOf(active, name);
+    if (standing === "insisting") return undefined;
+    return standing === "ordinary" ? turnNameOf(name) : largeTurnNameOf(name);
+  }
+
+  /** Returns how long a delivery is known to wait for another message's turn, or 0. */
   turnWaitMs(active: ActiveDelivery, name: string): number {
-    const nowMs = this.#clock.elapsed();
-    const promisedAtMs = this.promisedAtMs(active, name);
-    if (promisedAtMs <= nowMs) {
-      const large = this.#largeTurns.get(name);
-      const behindOlderMs = large && large.promisedAtMs < promisedAtMs ? large.untilMs - nowMs : 0;
-      if (this.#isLarge(active)) return Math.max(0, behindOlderMs);
-      const { yieldsUntilMs = Infinity } = this.#promiseOf(active, name)!;
-      const yieldsMs = Math.min(this.#pausedMs(largeTurnNameOf(name)), yieldsUntilMs - nowMs);
-      return Math.max(0, behindOlderMs, yieldsMs);
-    }
-    return this.#pausedMs(turnNameOf(name));
+    const standing = this.#standingOf(active, name);
+    if (standing === "ordinary") return this.#pausedMs(turnNameOf(name));
+    const large = this.#largeTurns.get(name);
+    const isBehindOlder = large && large.promisedAtMs < this.promisedAtMs(active, name);
+    const behindOlderMs = isBehindOlder ? Math.max(0, large.untilMs - this.#clock.elapsed()) : 0;
+    if (standing === "insisting") return behindOlderMs;
+    const yieldsMs = Math.min(
+      this.#pausedMs(largeTurnNameOf(name)),
+      this.#patienceMs(active, name),
+    );
+    return Math.max(behindOlderMs, yieldsMs);
   }
 
   #pausedMs(turnName: string): number {

@@ -9,7 +9,6 @@
  */
 
 import type { RateLimitOptions } from "../api/flow_options.ts";
-import { isYieldLimit } from "../api/queue_options.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 
 /** Why a delivery may not start now. */
@@ -95,13 +94,4 @@ export function groupByCounterName(
   );
   groups.delete(undefined);
   return groups as Map<string, ActiveDelivery[]>;
-}
-
-/**
- * Orders shared counters for taking. A refusal wastes the grants before it, and a limit regains those
- * after its period. A yield limit is never full, so its grants cost nothing.
- */
-export function cheapestToWasteFirst(a: Counter, b: Counter): number {
-  const lostForMs = ({ limit }: Counter): number => isYieldLimit(limit) ? 0 : limit.perMs;
-  return lostForMs(a) - lostForMs(b);
 }

@@ -59,18 +59,11 @@ export class KeyClaims {
     );
   }
 
-  /**
-   * Returns how long the higher queues of any worker claim a counter. Only a key that was just full
-   * or claimed is worth a call. For any other, and while a known wait lasts, it returns undefined.
-   */
-  claimedInStoreMs(name: string, store: SharedLimit): Promise<number> | undefined {
+  /** Returns the claims to read in the store. Only a key that was just full or claimed is worth it. */
+  claimsToRead(name: string, store: SharedLimit): string[] {
     const claimNames = this.#claimNamesOf(name);
     const isContested = [name, ...claimNames].some((counter) => store.wasJustFull(counter));
-    if (claimNames.length === 0 || !isContested || store.remainingWaitMs(name) > 0) {
-      return undefined;
-    }
-    return Promise.all(claimNames.map((claim) => store.take(claim, 0)))
-      .then(() => Math.max(0, ...claimNames.map((claim) => store.remainingWaitMs(claim))));
+    return isContested && store.remainingWaitMs(name) <= 0 ? claimNames : [];
   }
 
   #claimNamesOf(name: string): string[] {

@@ -1,16 +1,20 @@
 /**
  * Applies a queue's rate limits: how many messages may be received, and which of them may start.
  *
- * A limit counts handler _starts_ under a _name_ (see `counters.ts`). With a `cost`, a message counts
- * as several starts (see `cost_turns.ts`). There are two kinds of limit:
+ * A limit counts handler _starts_ under a _name_ (`counters.ts`). With a `cost`, a message counts as
+ * several starts (`cost_turns.ts`). A _local_ limit counts in this client, and a _shared_ one in a
+ * store such as Redis. A message passes these steps in order:
  *
- * - A _local_ limit counts in this client. `filterByLocalLimits` checks it and `reserve` sets a
- *   start aside. The start is counted in the tick in which user code begins, so the limit is exact.
- * - A _shared_ limit counts in a store such as Redis, which `takeFromSharedLimits` queries. A store
- *   never refunds a start. So after a run that was cancelled or hit an outage before user code,
- *   `postponeCharges` makes the next runs wait with their charge until they reach user code.
+ * 1. `allowance` estimates how many messages the worker may receive.
+ * 2. `filterByLocalLimits` refuses the message if a local limit is full, or if its key or tenant is
+ *    paused (`key_pauses.ts`). It counts nothing. Without shared limits, step 4 is next.
+ * 3. `takeFromSharedLimits` counts it in all shared limits or in none (`bookings.ts`), while
+ *    `keepLocalRoom` holds its local room. Step 2 is then repeated, because time has passed.
+ * 4. `reserve` sets its local starts aside, and its run begins.
+ * 5. In the tick in which user code begins, the local starts are counted, so those limits are exact.
  *
- * A single key or tenant can also be held back while a limit has starts left: see `key_pauses.ts`.
+ * A store never refunds a start. So step 3 moves to just before step 5 for a run that may not reach
+ * user code (`postponeCharges`), and is repeated there if the grant has lapsed (`open_grants.ts`).
  *
  * User code includes the user's middleware. The exception is a duplicate that has waited for
  * another run of its message, which counts when its handler starts. A local limit counts a batch
@@ -21,9 +25,10 @@
  */
 
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
-import type { RateLimitOptions } from "../api/flow_options.ts";
+import type { Flow, RateLimitOptions } from "../api/flow_options.ts";
 import { isYieldLimit } from "../api/queue_options.ts";
-import { CostRounds, type SharedCounter } from "./cost_rounds.ts";
+import { Bookings } from "./bookings.ts";
+import { type Charge, chargesOf, type SharedCounter } from "./charges.ts";
 import { CostTurns } from "./cost_turns.ts";
 import {
   costOf,
@@ -34,11 +39,11 @@ import {
   type Refusal,
   type Refuse,
 } from "./counters.ts";
-import type { KeyClaims } from "./key_claims.ts";
+import { KeyClaims } from "./key_claims.ts";
 import { type AnyCounter, KeyPauses } from "./key_pauses.ts";
 import { OpenGrants } from "./open_grants.ts";
+import { QuotaShares } from "./quota_shares.ts";
 import { SharedLimit, type SharedLimitEnvironment } from "./shared_limit.ts";
-import { SharedStarts } from "./shared_starts.ts";
 import { SpareStarts } from "./spare_starts.ts";
 import type { Capacity, NamedLimit, SlidingWindows } from "./sliding_window.ts";
 import type { RateLimitGrant } from "../api/rate_limit_store.ts";
@@ -70,8 +75,9 @@ export class RateLimits {
   readonly #sharedCounters: SharedCounter[] = [];
   /** The local and shared limits that have a cost. */
   readonly #costCounters: (Counter & { readonly turns: CostTurns })[] = [];
-  /** Takes starts from the shared limits. */
-  readonly #taker: CostRounds | SharedStarts;
+  readonly #bookings: Bookings;
+  /** Set if `priority` has weights, and a shared limit has no key. */
+  readonly #shares: QuotaShares | undefined;
   /** Jobs that have a local limit's turn, and whose next run only finds out about a cancel. */
   readonly #cancelChecks: WeakSet<ActiveDelivery> = new WeakSet();
   /** How many more runs `postponeCharges` affects, and whether those are only jobs or all messages. */
@@ -81,10 +87,12 @@ export class RateLimits {
   readonly #watchedReservations: WeakSet<Promise<void>> = new WeakSet();
 
   constructor(
-    options: readonly RateLimitOptions[],
+    { rateLimits: options, strictOrder, weights }: Pick<
+      Flow,
+      "rateLimits" | "strictOrder" | "weights"
+    >,
     queue: string,
     windows: SlidingWindows,
-    keyClaims: KeyClaims | undefined,
     env: SharedLimitEnvironment,
   ) {
     this.options = options;
@@ -93,15 +101,19 @@ export class RateLimits {
     options.forEach((limit, index) => {
       const counter = { limit, index, name: counterNameOf(limit, queue) };
       const store = limit.shared ? env.companionStore : limit.store;
-      const shared = store && new SharedLimit(limit, store, env);
-      const turns = limit.cost && new CostTurns(counter, windows, env.clock, shared);
-      const spares = shared && precedesSharedKeyLimit(limit, options)
+      const spares = precedesSharedKeyLimit(limit, options)
         ? new SpareStarts(env.clock, limit.perMs)
         : undefined;
-      if (shared) this.#sharedCounters.push({ ...counter, store: shared, turns, spares });
+      const shared = store && new SharedLimit(limit, store, env, spares);
+      const turns = limit.cost && new CostTurns(counter, windows, env.clock, shared);
+      if (shared) this.#sharedCounters.push({ ...counter, store: shared, turns });
       else this.#localCounters.push({ ...counter, turns });
       if (turns) this.#costCounters.push({ ...counter, turns });
     });
+    const totals = this.#sharedCounters.filter(({ limit }) => !limit.key);
+    if (weights && totals.length > 0) {
+      this.#shares = new QuotaShares(queue, weights, totals, env.clock);
+    }
     // A cost that does not fit must be the reason for a refusal, or it would get no turn.
     for (const counters of [this.#localCounters, this.#sharedCounters]) {
       counters.sort((a, b) => Number(!a.turns) - Number(!b.turns));
@@ -109,13 +121,12 @@ export class RateLimits {
     this.#sharedCounters.sort(keyedFirst);
     // A message whose own key is full must not take the turn of a limit for all keys.
     if (this.#costCounters.length > 0) this.#localCounters.sort(keyedFirst);
-    const hasSharedCost = this.#sharedCounters.some(({ turns }) => turns);
-    const Taker = hasSharedCost ? CostRounds : SharedStarts;
-    this.#taker = new Taker(
-      this.#sharedCounters,
-      keyClaims,
-      (active) => this.#ignoresClaims(active),
-    );
+    const keyClaims = strictOrder && new KeyClaims(queue, strictOrder, windows, env.clock);
+    const allChargesOf = (active: ActiveDelivery): Charge[] =>
+      this.#sharedCounters.flatMap((counter) =>
+        chargesOf(counter, active, keyClaims, this.#ignoresClaims(active))
+      );
+    this.#bookings = new Bookings(this.#sharedCounters, allChargesOf, this.#shares, env.clock);
     if (this.asksStore) {
       const shortestPeriodMs = Math.min(...this.#sharedCounters.map(({ limit }) => limit.perMs));
       this.openGrants = new OpenGrants(env.clock, shortestPeriodMs);
@@ -136,6 +147,11 @@ export class RateLimits {
   /** True if a message with a large cost was recently refused, and may still wait for its turn. */
   get hasLargeWaiting(): boolean {
     return this.#costCounters.some(({ turns }) => turns.hasLargeWaiting);
+  }
+
+  /** True if the queue has used up its weight's share of a shared quota. */
+  get waitsForShare(): boolean {
+    return this.#shares !== undefined && this.#shares.waitMs > 0;
   }
 
   /** Returns true if any of the limits counts this delivery. */
@@ -167,16 +183,17 @@ export class RateLimits {
       }
       restrictTo(turns?.allowance(left) ?? { left, waitMs: undecided ? Infinity : waitMs });
     }
-    for (const { limit, name, store, turns, spares } of this.#sharedCounters) {
+    for (const { limit, name, store, turns } of this.#sharedCounters) {
       // The next message's key is unknown, so a keyed limit only matters if its store is failing or
       // has yet to answer. The empty key serves to check that.
       const grant = store.peek(limit.key ? `${name}/` : name);
       if (store.failure || grant.waitMs === Infinity) restrictTo(grant);
       else if (!limit.key) {
-        const left = grant.left + (spares?.count ?? 0);
+        const left = grant.left + (store.spares?.count ?? 0);
         restrictTo(turns?.allowance(left) ?? { left, waitMs: left > 0 ? 0 : grant.waitMs });
       }
     }
+    if (this.waitsForShare) restrictTo({ left: 0, waitMs: this.#shares!.waitMs });
     return { left, waitMs };
   }
 
@@ -367,7 +384,7 @@ export class RateLimits {
     const deliveriesToCharge = deliveries.filter((active) =>
       active.chargePoint === "atStart" && !this.#cancelChecks.has(active)
     );
-    const granted = new Set(await this.#taker.take(deliveriesToCharge, onRefused));
+    const granted = new Set(await this.#bookings.take(deliveriesToCharge, onRefused));
     const asked = new Set(deliveriesToCharge);
     return deliveries.filter((active) => granted.has(active) || !asked.has(active));
   }

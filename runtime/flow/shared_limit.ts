@@ -1,15 +1,13 @@
 /**
  * The client side of a rate limit that several processes share through a store, such as Redis.
  *
- * `RateLimits` asks it for handler _starts_ under a _name_, which identifies the limit and a key.
- * To spare the store, it merges concurrent requests for a name, and does not ask while the last
- * answer shows that the name is exhausted. While the store fails, it grants nothing and backs off.
+ * It calls the store for `bookings.ts`, and remembers the last answer for each _name_, which
+ * identifies the limit and a key. While the store fails, it grants nothing and backs off.
  *
- * A handler starts shortly after its grant, so a few extra starts can fall into one period. The
- * excess grows with the jitter of the store and the plugins, because only an unusual delay voids a
- * grant (`lateness.ts`), and with the time until a spare start is used (`spare_starts.ts`).
- * The limit can also be exceeded once if Redis loses its key. A grant is never refunded, so
- * duplicates count against the limit, as do the first messages that turn out to be cancelled.
+ * A handler starts shortly after its grant, so uneven delays in the store and the plugins can move a
+ * start into the next period. Only an unusual delay voids a grant (`lateness.ts`). The limit can
+ * also be exceeded once if Redis loses its key. A grant is never refunded, so duplicates count
+ * against the limit, as do the first messages that turn out to be cancelled.
  *
  * If a custom store has no `pause`, a `RateLimitError` pauses only this client. A custom store can
  * also make a key recover more slowly from a pause: messages that other processes have moved to the
@@ -22,7 +20,6 @@ import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { Clock } from "../../core/clock.ts";
 import { ConnectionError } from "../../core/errors.ts";
 import { asError } from "../../core/thrown.ts";
-import { RoundTrip } from "../../internal/util/round_trip.ts";
 import { isReadOnly, MAX_READ_ONLY_WAIT_MS } from "../../internal/util/sql_errors.ts";
 import {
   backOffMs,
@@ -30,6 +27,7 @@ import {
   withoutStalls,
   withTimeout,
 } from "../../internal/util/timeouts.ts";
+import type { Booking, BookingResult, BookingStore, WindowState } from "../api/booking.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
 import type {
   PausedGrant,
@@ -38,15 +36,10 @@ import type {
   RateLimitStore,
 } from "../api/rate_limit_store.ts";
 import { isLate, UsualDelay } from "./lateness.ts";
+import type { SpareStarts } from "./spare_starts.ts";
 
 const STORE_TIMEOUT_MS = 5_000;
 const MAX_BACK_OFF_MS = 5_000;
-/**
- * Requests are merged only up to this fraction of the limit. If a process stalls after a grant, its
- * messages start late, in another period. The fraction bounds how far that can exceed the limit.
- * A distant store needs more, up to `distant`, for one call at a time to keep the limit's pace.
- */
-const MERGED_FRACTION = { near: 0.02, distant: 0.25 } as const;
 /** Maximum number of names whose last answer is remembered. The oldest are forgotten. */
 const MAX_REMEMBERED_NAMES = 10_000;
 
@@ -67,11 +60,6 @@ export interface SharedLimitEnvironment {
   pausing(write: Promise<void>): void;
 }
 
-interface PendingRequest {
-  readonly count: number;
-  resolve(grant: PausedGrant): void;
-}
-
 /** The store's last answer for a name. Times come from `Clock.elapsed`. */
 interface LastAnswer extends Pick<PausedGrant, "left" | "unused"> {
   readonly atMs: number;
@@ -81,10 +69,15 @@ interface LastAnswer extends Pick<PausedGrant, "left" | "unused"> {
   pausedUntilMs?: number | undefined;
   /** When a cost last had to wait, although the name may have had starts left. */
   shortAtMs?: number | undefined;
+  /** When the name was last more than half used. */
+  readonly scarceAtMs: number | undefined;
 }
 
+/** `max` is the limit's by default. */
+type TakeRequest = Pick<RateLimitRequest, "count" | "whole"> & { readonly max?: number };
+
 /** Whether a cost fits under a name. */
-export interface Room extends Pick<PausedGrant, "unused"> {
+export interface Room {
   /** The starts that are left, or 0 if they are fewer than the cost. */
   readonly room: number;
   /** The time until the cost fits, or 0. */
@@ -104,16 +97,17 @@ export class LastAnswers {
   }
 }
 
-/** One shared rate limit. At most one call of the store's `take` is in flight for each name. */
+/** One shared rate limit. Its methods never reject. */
 export class SharedLimit {
   /** Set while the store fails: its latest error, and the time of the first. */
   failure: { readonly error: Error; readonly sinceMs: number } | undefined;
-  readonly roundTrip: RoundTrip = new RoundTrip();
+  /** Set for a limit without a key, if the queue has a shared limit with one and a longer period. */
+  readonly spares: SpareStarts | undefined;
   readonly #limit: RateLimitOptions;
-  readonly #store: RateLimitStore;
+  readonly #store: BookingStore;
   readonly #env: SharedLimitEnvironment;
-  /** The queued requests. A name has an entry exactly while `#serveRequests` runs for it. */
-  readonly #requestsByName: Map<string, PendingRequest[]> = new Map();
+  /** True while a call is in flight that only updates the last answer. */
+  #isRefreshing = false;
   readonly #lastAnswers: Map<string, LastAnswer>;
   /** False before the store's first answer, and again from each failure until the next answer. */
   #isStoreAnswering = false;
@@ -124,7 +118,13 @@ export class SharedLimit {
   /** Times the first call, and those that grant a start. */
   readonly #callTimes: UsualDelay = new UsualDelay();
 
-  constructor(limit: RateLimitOptions, store: RateLimitStore, env: SharedLimitEnvironment) {
+  constructor(
+    limit: RateLimitOptions,
+    store: RateLimitStore,
+    env: SharedLimitEnvironment,
+    spares?: SpareStarts,
+  ) {
+    this.spares = spares;
     this.#limit = limit;
     this.#store = store;
     this.#env = env;
@@ -139,20 +139,33 @@ export class SharedLimit {
     const waitMs = this.remainingWaitMs(name);
     if (waitMs > 0) return { taken: 0, left: 0, waitMs };
     if (this.#isStoreAnswering) {
-      // The last answer's wait is over, so allow at least one message, whose `take` asks again.
+      // The last answer's wait is over, so allow at least one message, whose booking asks again.
       return { taken: 0, left: Math.max(1, this.#lastAnswers.get(name)?.left ?? 1), waitMs: 0 };
     }
-    if (this.#requestsByName.size === 0) void this.take(name, 0);
+    void this.#refresh(name);
     return { taken: 0, left: 0, waitMs: Infinity };
   }
 
   /** If a name's last answer is `maxAgeMs` old, makes sure that another is coming, and returns true. */
   refresh(name: string, maxAgeMs: number): boolean {
     const ageMs = this.#env.clock.elapsed() - (this.#lastAnswers.get(name)?.atMs ?? -Infinity);
-    // While a wait lasts, `take` answers without the store, and the answer would never get newer.
     if (ageMs < maxAgeMs || this.remainingWaitMs(name) > 0) return false;
-    if (!this.#requestsByName.has(name)) void this.take(name, 0);
+    void this.#refresh(name);
     return true;
+  }
+
+  async #refresh(name: string): Promise<void> {
+    if (this.#isRefreshing) return;
+    this.#isRefreshing = true;
+    await this.take(name, { count: 0 });
+    this.#isRefreshing = false;
+    this.#env.changed();
+  }
+
+  /** Returns true if a name was more than half used within the last two periods. */
+  wasScarce(name: string): boolean {
+    const scarceAtMs = this.#lastAnswers.get(name)?.scarceAtMs ?? -Infinity;
+    return this.#env.clock.elapsed() < scarceAtMs + 2 * this.#limit.perMs;
   }
 
   /**
@@ -178,41 +191,46 @@ export class SharedLimit {
     return lastAnswer?.unused ?? lastAnswer?.left;
   }
 
-  /** Requests `count` starts. It never rejects: while the store fails, it grants none. */
-  take(name: string, count: number): Promise<PausedGrant> {
-    return new Promise((resolve) => {
-      const requests = this.#requestsByName.get(name);
-      if (requests !== undefined) {
-        requests.push({ count, resolve });
-        return;
-      }
-      this.#requestsByName.set(name, [{ count, resolve }]);
-      void this.#serveRequests(name);
-    });
+  /** Returns how many starts a name has left for after its pause, or 0 if it is not paused. */
+  unusedInPause(name: string): number {
+    return this.#lastAnswers.get(name)?.unused ?? 0;
   }
 
-  /** Like `take`, for a caller that merges its own requests. Returns the number of starts. */
-  async takeNow(name: string, count: number, isWhole: boolean): Promise<number> {
-    return this.remainingWaitMs(name) > 0 ? 0 : await this.#takeFromStore(name, count, isWhole);
+  /** Returns true if both limits count in one store, which has `book`. */
+  canBookWith(other: SharedLimit): boolean {
+    return this.#store === other.#store && typeof this.#store.book === "function";
   }
 
-  /** Asks whether a cost fits, and takes nothing. It never rejects: in an outage, nothing fits. */
-  async look(name: string, cost: number): Promise<Room> {
-    const knownWaitMs = this.remainingWaitMs(name);
-    if (knownWaitMs > 0 && (cost === 1 || this.failure)) {
-      return { room: 0, waitMs: knownWaitMs, unused: this.#lastAnswers.get(name)?.unused };
-    }
+  /** Books in the limit's store. Returns undefined if there is no answer. */
+  book(booking: Booking): Promise<BookingResult | "declined" | undefined> {
+    return this.#call(
+      async (signal) => await this.#store.book!(booking, signal) ?? "declined",
+      (result) =>
+        result !== "declined" &&
+        booking.messages.some(({ onlyLooks }, index) => !onlyLooks && !result.refusals[index]),
+    );
+  }
+
+  /** Requests starts, and returns how many the store has granted. */
+  async take(name: string, request: TakeRequest): Promise<number> {
+    const grant = await this.#ask(name, request);
+    if (grant !== undefined) this.remember(name, grant);
+    return grant?.taken ?? 0;
+  }
+
+  /** Asks whether a cost fits, and takes nothing. In an outage, nothing fits. */
+  async look(name: string, cost: number, max: number = this.#limit.max): Promise<Room> {
     // The cost fits exactly when a limit that is lower by `cost - 1` has a start left.
     const margin = cost - 1;
-    const grant = await this.#ask(name, { count: 0, max: this.#limit.max - margin });
+    const grant = await this.#ask(name, { count: 0, max: max - margin });
     if (grant === undefined) return { room: 0, waitMs: Math.max(1, this.remainingWaitMs(name)) };
     const room = grant.left && grant.left + margin;
     const unused = grant.unused && grant.unused + margin;
     const isRoomKnown = room > 0 || margin === 0 || unused !== undefined;
     // Otherwise a cheaper message may still fit, so the name must not count as exhausted.
     const guess = { left: Math.min(margin, this.unusedOf(name) ?? 0), waitMs: 0 };
-    this.#remember(name, isRoomKnown ? { left: room, waitMs: grant.waitMs, unused } : guess);
-    return { room, waitMs: room > 0 ? 0 : Math.max(1, grant.waitMs), unused };
+    this.remember(name, isRoomKnown ? { left: room, waitMs: grant.waitMs, unused } : guess);
+    return { room, waitMs: room > 0 ? 0 : Math.max(1, grant.waitMs) };
   }
 
   /**
@@ -226,94 +244,62 @@ export class SharedLimit {
     this.#env.pausing(write.catch((error) => this.#recordFailure(error)));
   }
 
-  async #serveRequests(name: string): Promise<void> {
-    const requests = this.#requestsByName.get(name)!;
-    while (requests.length > 0) {
-      const maxMergedCount = this.#maxMergedCount;
-      const mergedRequests = [requests.shift()!];
-      let count = mergedRequests[0]!.count;
-      while (requests.length > 0 && count + requests[0]!.count <= maxMergedCount) {
-        count += requests[0]!.count;
-        mergedRequests.push(requests.shift()!);
-      }
-      let granted = this.remainingWaitMs(name) > 0
-        ? 0
-        : await this.#takeFromStore(name, count, false);
-      const waitMs = Math.max(1, this.remainingWaitMs(name));
-      for (const request of mergedRequests) {
-        const taken = Math.min(granted, request.count);
-        granted -= taken;
-        request.resolve({
-          taken,
-          left: granted,
-          waitMs,
-          unused: this.#lastAnswers.get(name)?.unused,
-        });
-      }
-    }
-    this.#requestsByName.delete(name);
-    this.#env.changed();
+  #ask(name: string, request: TakeRequest): Promise<PausedGrant | undefined> {
+    const { max } = this.#limit;
+    // A spare start may be used late, so it counts for that much longer.
+    const perMs = this.#limit.perMs + (this.spares?.lifetimeMs ?? 0);
+    return this.#call(async (signal): Promise<PausedGrant> => {
+      const grant = await this.#store.take(name, { max, ...request, perMs, signal });
+      const numbers = [grant.taken, grant.left, grant.waitMs];
+      if (numbers.every((value) => Number.isFinite(value) && value >= 0)) return grant;
+      throw new TypeError(
+        "take() must return non-negative numbers for 'taken', 'left' and 'waitMs'",
+      );
+    }, ({ taken }) => taken > 0);
   }
 
-  get #maxMergedCount(): number {
-    const { max, perMs } = this.#limit;
-    // Twice the limit's pace lets the worker catch up.
-    const neededFraction = 2 * this.roundTrip.ms / perMs;
-    return max * Math.min(Math.max(neededFraction, MERGED_FRACTION.near), MERGED_FRACTION.distant);
-  }
-
-  /** Calls the store, remembers its answer, and returns the number of starts that it granted. */
-  async #takeFromStore(name: string, count: number, isWhole: boolean): Promise<number> {
-    const request = { count, max: this.#limit.max, ...(isWhole && { whole: true }) };
-    const grant = await this.#ask(name, request);
-    if (grant !== undefined) this.#remember(name, grant);
-    return grant?.taken ?? 0;
-  }
-
-  /** Calls the store. Returns undefined if it fails, or if no worker waits for the answer. */
-  async #ask(
-    name: string,
-    request: Pick<RateLimitRequest, "count" | "max" | "whole">,
-  ): Promise<PausedGrant | undefined> {
-    const { perMs } = this.#limit;
+  /**
+   * Calls the store, and again if a grant comes too late to use. Returns undefined if the store
+   * fails or backs off, or if no worker waits for the answer.
+   */
+  async #call<Answer>(
+    send: (signal: AbortSignal) => Promise<Answer>,
+    isGrant: (answer: Answer) => boolean,
+  ): Promise<Answer | undefined> {
     const { clock } = this.#env;
     const noWorkersSignal = this.#env.noWorkersSignal();
-    if (noWorkersSignal.aborted) return undefined;
+    if (noWorkersSignal.aborted || this.backOffMs > 0) return undefined;
     const calledAtMs = clock.elapsed();
     // Calls for other names may be held up with this one, and must not make it look punctual.
     const { usualMs } = this.#callTimes;
     try {
-      const { taken, left, waitMs, unused }: PausedGrant = await withTimeout(
+      const answer = await withTimeout(
         STORE_TIMEOUT_MS,
         withoutStalls(clock),
         noWorkersSignal,
-        (signal) => callAsPromise(() => this.#store.take(name, { ...request, perMs, signal })),
+        send,
         () => new ConnectionError(`no response within ${STORE_TIMEOUT_MS} ms`),
       );
-      if (![taken, left, waitMs].every((value) => Number.isFinite(value) && value >= 0)) {
-        throw new TypeError(
-          "take() must return non-negative numbers for 'taken', 'left' and 'waitMs'",
-        );
-      }
+      const hasGranted = isGrant(answer);
       this.#isStoreAnswering = true;
       // A read-only server still answers a request that takes nothing, so that proves no recovery.
-      if (taken > 0 || !this.#wasReadOnly) this.#consecutiveFailures = 0;
+      if (hasGranted || !this.#wasReadOnly) this.#consecutiveFailures = 0;
       this.failure = undefined;
       const nowMs = clock.elapsed();
       const durationMs = nowMs - calledAtMs;
-      this.roundTrip.record(durationMs);
-      if (taken > 0 || usualMs === undefined) this.#callTimes.record(calledAtMs, nowMs);
-      const isVoid = taken > 0 && isLate(durationMs - (usualMs ?? durationMs), perMs);
-      return isVoid ? this.#ask(name, request) : { taken, left, waitMs, unused };
+      if (hasGranted || usualMs === undefined) this.#callTimes.record(calledAtMs, nowMs);
+      const isVoid = hasGranted && isLate(durationMs - (usualMs ?? durationMs), this.#limit.perMs);
+      return isVoid ? this.#call(send, isGrant) : answer;
     } catch (error) {
       if (!noWorkersSignal.aborted) this.#recordFailure(error);
       return undefined;
     }
   }
 
-  #remember(name: string, { left, waitMs, unused }: Omit<PausedGrant, "taken">): void {
+  /** Records the store's answer for a name. */
+  remember(name: string, { left, waitMs, unused }: WindowState): void {
     const nowMs = this.#env.clock.elapsed();
-    const { pausedUntilMs, shortAtMs } = this.#lastAnswers.get(name) ?? {};
+    const { pausedUntilMs, shortAtMs, scarceAtMs } = this.#lastAnswers.get(name) ?? {};
     // During a pause, a custom store answers as if the limit were used up, and does not report
     // `unused` (the starts left despite the pause). So keep the count from before the pause.
     const unusedBeforePause = left === 0 && nowMs < (pausedUntilMs ?? nowMs)
@@ -326,6 +312,7 @@ export class SharedLimit {
       freeAtMs: nowMs + (left > 0 ? 0 : waitMs),
       pausedUntilMs,
       shortAtMs,
+      scarceAtMs: (unused ?? left) < this.#limit.max / 2 ? nowMs : scarceAtMs,
     });
   }
 
@@ -342,6 +329,11 @@ export class SharedLimit {
     this.#retryAtMs = nowMs + waitMs;
     this.#env.failed(this.failure.error, waitMs);
     this.#env.changed();
+  }
+
+  /** How long the store is left alone after a failure; 0 or less if it is not. */
+  get backOffMs(): number {
+    return this.#retryAtMs - this.#env.clock.elapsed();
   }
 
   /** Returns how long `name` stays exhausted or the store in backoff; 0 or less if neither. */

@@ -1,7 +1,8 @@
 /**
  * Passes a shared limit's grant on to the worker's next message, if a key's limit has refused the
  * message that it was for. A store gives no refund, and several workers can race for a key's last
- * start, so such refusals would otherwise waste much of a quota for all keys.
+ * start, so such refusals would otherwise waste much of a quota for all keys. A store that can book
+ * wastes nothing, and so has no spare starts.
  *
  * @module
  */
@@ -10,7 +11,7 @@ import type { Clock } from "../../core/clock.ts";
 
 /**
  * How long a spare start lasts. That must suffice to receive and check another message, but stay a
- * small part of the period, because the limit counts the start from its grant.
+ * small part of the period, because the store counts each start of the limit that much longer.
  */
 const LIFETIME = { fraction: 0.05, maxMs: 250 } as const;
 
@@ -22,20 +23,20 @@ export interface Granted {
 
 /** One queue's spare starts of a shared limit without a key. */
 export class SpareStarts {
+  readonly lifetimeMs: number;
   readonly #clock: Clock;
-  readonly #lifetimeMs: number;
   /** The oldest come first. */
   #spares: Granted[] = [];
 
   constructor(clock: Clock, perMs: number) {
     this.#clock = clock;
-    this.#lifetimeMs = Math.min(LIFETIME.fraction * perMs, LIFETIME.maxMs);
+    this.lifetimeMs = Math.min(Math.floor(LIFETIME.fraction * perMs), LIFETIME.maxMs);
   }
 
   get count(): number {
     if (this.#spares.length === 0) return 0;
     const nowMs = this.#clock.elapsed();
-    this.#spares = this.#spares.filter(({ atMs }) => nowMs - atMs <= this.#lifetimeMs);
+    this.#spares = this.#spares.filter(({ atMs }) => nowMs - atMs <= this.lifetimeMs);
     return this.#spares.reduce((sum, { count }) => sum + count, 0);
   }
 

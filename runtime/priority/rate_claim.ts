@@ -7,7 +7,8 @@
  * Before that it keeps none, or a few messages would reserve a day's quota that nobody exhausts.
  *
  * One worker may hold all messages of the higher queue. So under a shared limit, the queue also
- * pauses its _yield limit_, which the lower queues of all workers ask before each start.
+ * pauses its _yield limit_, which holds back the lower queues of all workers. With weights, the pause
+ * confines the other queues to their shares instead (`flow/quota_shares.ts`).
  *
  * @module
  */

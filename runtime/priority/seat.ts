@@ -151,9 +151,15 @@ export class Seat {
   get #claim(): number {
     const owner = this.#owner;
     const ownSlots = owner.ownSlots();
-    if (ownSlots <= 0 || !owner.gate.mayStart) return 0;
+    if (ownSlots <= 0 || !this.#mayStart) return 0;
     const { readyRuns } = owner.backlog();
     return Math.min(ownSlots, readyRuns + (this.#mayHaveBacklog ? owner.window().slotsToFill : 0));
+  }
+
+  /** False while the queue is paused, or has used up its share of a shared quota. */
+  get #mayStart(): boolean {
+    const { mayStart, limits } = this.#owner.gate;
+    return mayStart && !limits?.waitsForShare;
   }
 
   get #mayHaveBacklog(): boolean {
@@ -163,7 +169,7 @@ export class Seat {
   /** The starts of the group's rate limit that the queue keeps for messages that wait for a key. */
   get #keptStarts(): number {
     const owner = this.#owner;
-    if (this.#rateClaim.limit === undefined || !owner.gate.mayStart) return 0;
+    if (this.#rateClaim.limit === undefined || !this.#mayStart) return 0;
     // A key's own rate limit may hold the queue far below what its handlers could do.
     const isThrottled = this.#keyedLimitWaits > 0 && owner.busySlots() === 0;
     // The worker that has the key's permit keeps the starts for it.

@@ -106,10 +106,10 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
   },
   {
     name: "starts what the store has not granted",
-    file: "runtime/flow/shared_starts.ts",
-    symbol: "SharedStarts.#filter",
-    text: `0 : answer.room`,
-    instead: `0 : answer.room + 1`,
+    file: "runtime/flow/look_then_take.ts",
+    symbol: "takeFrom",
+    text: `left : taken`,
+    instead: `left : taken + 1`,
     seed: 6,
   },
   {

@@ -1,6 +1,6 @@
 /**
  * Tests that a queue's shared rate limits do not waste each other's starts
- * (`runtime/flow/shared_starts.ts`), nor those that a capped key cannot use (`limit_waits.ts`).
+ * (`runtime/flow/look_then_take.ts`), nor those that a capped key cannot use (`limit_waits.ts`).
  *
  * @module
  * @level unit

@@ -1,0 +1,255 @@
+/**
+ * Asks a queue's shared rate limits for starts. A store never refunds, so a delivery must be counted
+ * in all its limits or in none. The waiting deliveries are collected into one _booking_ at a time:
+ *
+ * 1. List each delivery's charges (`charges.ts`), the oldest promise of a start first.
+ * 2. Refuse, without a call, the deliveries that a window is known to refuse.
+ * 3. Let the store decide on the others in one call. If it cannot, see `look_then_take.ts`.
+ *
+ * A job may turn out to be cancelled. So if it has a cost and its limits are scarce, it only looks at
+ * its start, and is booked just before the user's code.
+ *
+ * @module
+ */
+
+import type { Clock } from "../../core/clock.ts";
+import { RoundTrip } from "../../internal/util/round_trip.ts";
+import type { ActiveDelivery } from "../delivery/active_delivery.ts";
+import { type Candidate, type Charge, isAmple, type SharedCounter } from "./charges.ts";
+import { counterNameFor, type Refusal, type Refuse } from "./counters.ts";
+import { lookThenTake } from "./look_then_take.ts";
+import type { QuotaShares } from "./quota_shares.ts";
+import type { SharedLimit } from "./shared_limit.ts";
+
+/**
+ * Without a cost, a booking takes only this fraction of a limit. If a process stalls after a grant,
+ * its messages start late, in another period. The fraction bounds how far that can exceed the limit.
+ * A distant store needs more, up to `distant`, for one call at a time to keep the limit's pace.
+ */
+const MERGED_FRACTION = { near: 0.02, distant: 0.25 } as const;
+
+/** The wait of a delivery whose room was taken by another in the same moment. */
+const RACE_WAIT_MS = 20;
+
+/** After this many looks whose room was gone at the user's code, a job is booked at its start. */
+const MAX_LOOKS = 2;
+
+/** One call of `take`: a single delivery, or the members of a batch in their order. */
+interface Request {
+  readonly deliveries: readonly ActiveDelivery[];
+  readonly onRefused: Refuse;
+  resolve(granted: readonly ActiveDelivery[]): void;
+}
+
+/** The bookings of one queue. */
+export class Bookings {
+  readonly #counters: readonly SharedCounter[];
+  readonly #chargesOf: (active: ActiveDelivery) => Charge[];
+  readonly #shares: QuotaShares | undefined;
+  readonly #clock: Clock;
+  /** The limit that makes the calls of `book`. Undefined once that is known to be impossible. */
+  #booker: SharedLimit | undefined;
+  /** One list, or one for each key if all limits have one. It exists while `#serve` runs for it. */
+  readonly #waiting: Map<string | undefined, Request[]> = new Map();
+  /** How often a job has been let start after only a look. See `MAX_LOOKS`. */
+  readonly #lookCounts: WeakMap<ActiveDelivery, number> = new WeakMap();
+  /** Times the bookings that grant a start. */
+  readonly #roundTrip: RoundTrip = new RoundTrip();
+
+  constructor(
+    counters: readonly SharedCounter[],
+    chargesOf: (active: ActiveDelivery) => Charge[],
+    shares: QuotaShares | undefined,
+    clock: Clock,
+  ) {
+    this.#counters = counters;
+    this.#chargesOf = chargesOf;
+    this.#shares = shares;
+    this.#clock = clock;
+    // The shortest period decides whether a grant is late.
+    const [first] = counters.toSorted((a, b) => a.limit.perMs - b.limit.perMs);
+    if (counters.every(({ store }) => store.canBookWith(first!.store))) this.#booker = first?.store;
+  }
+
+  /** Returns the deliveries that may start. It never rejects. */
+  take(
+    deliveries: readonly ActiveDelivery[],
+    onRefused: Refuse,
+  ): Promise<readonly ActiveDelivery[]> {
+    const [name] = deliveries.flatMap((active) => this.#namesOf(active)).map(([, name]) => name);
+    if (name === undefined) return Promise.resolve(deliveries);
+    const key = this.#counters.every(({ limit }) => limit.key) ? name : undefined;
+    return new Promise((resolve) => {
+      if (!this.#waiting.has(key)) {
+        this.#waiting.set(key, []);
+        // The deliveries that fill the other free slots in this tick join the same booking.
+        queueMicrotask(() => void this.#serve(key));
+      }
+      this.#waiting.get(key)!.push({ deliveries, onRefused, resolve });
+    });
+  }
+
+  #namesOf(active: ActiveDelivery): [SharedCounter, string][] {
+    return this.#counters.flatMap((counter) => {
+      const name = counterNameFor(counter, active);
+      return name === undefined ? [] : [[counter, name]];
+    });
+  }
+
+  async #serve(key: string | undefined): Promise<void> {
+    while (this.#waiting.get(key)!.length > 0) {
+      const counts = new Map<string, number>();
+      const { now = [], later = [] } = Object.groupBy(
+        this.#waiting.get(key)!,
+        (request) => this.#tryMerge(request, counts) ? "now" : "later",
+      );
+      this.#waiting.set(key, later);
+      await this.#runBooking(now);
+    }
+    this.#waiting.delete(key);
+  }
+
+  /** Adds a request to a booking's `counts` by name, unless that exceeds `MERGED_FRACTION`. */
+  #tryMerge({ deliveries }: Request, counts: Map<string, number>): boolean {
+    if (this.#counters.some(({ turns }) => turns)) return true;
+    const names = deliveries.flatMap((active) => this.#namesOf(active));
+    const fits = names.every(([{ limit: { max, perMs } }, name]) => {
+      // Twice the limit's pace lets the worker catch up.
+      const needed = 2 * this.#roundTrip.ms / perMs;
+      const fraction = Math.min(Math.max(needed, MERGED_FRACTION.near), MERGED_FRACTION.distant);
+      return !counts.has(name) || counts.get(name)! + deliveries.length <= fraction * max;
+    });
+    for (const [, name] of fits ? names : []) counts.set(name, (counts.get(name) ?? 0) + 1);
+    return fits;
+  }
+
+  async #runBooking(requests: readonly Request[]): Promise<void> {
+    const startedAtMs = this.#clock.elapsed();
+    const groups = requests.map((request) => ({
+      request,
+      candidates: candidatesOf(request.deliveries),
+      promisedAtMs: Math.min(...request.deliveries.map((active) => this.#promisedAtMs(active))),
+    }));
+    groups.sort((a, b) => a.promisedAtMs === b.promisedAtMs ? 0 : a.promisedAtMs - b.promisedAtMs);
+    const all = groups.flatMap(({ candidates }) => candidates);
+    for (const candidate of all) this.#prepare(candidate, true);
+    await this.#decide(all);
+    // Another queue's pause only changes this queue's share, which the store has yet to apply.
+    const toRepeat = all.filter(({ obstacle }) =>
+      obstacle && this.#shares?.isGuard(obstacle.charge)
+    );
+    for (const candidate of toRepeat) this.#prepare(candidate, false);
+    await this.#decide(toRepeat);
+    const hasGranted = all.some(({ obstacle }) => !obstacle);
+    if (hasGranted) this.#roundTrip.record(this.#clock.elapsed() - startedAtMs);
+    await Promise.all(groups.map(({ request, candidates }) => this.#answer(request, candidates)));
+  }
+
+  #promisedAtMs(active: ActiveDelivery): number {
+    const names = this.#namesOf(active).filter(([{ turns }]) => turns);
+    return Math.min(...names.map(([{ turns }, name]) => turns!.promisedAtMs(active, name)));
+  }
+
+  /** Sets what the store must be asked for a candidate, and the obstacle if one is known already. */
+  #prepare(candidate: Candidate, readsOtherQueues: boolean): void {
+    const { active, follows } = candidate;
+    const names = this.#namesOf(active);
+    const isCostlyJob = active.placement.mayBeCancelled === true && !active.isAtWork &&
+      names.some(([{ turns }]) => turns);
+    // A job that holds up others runs unasked now and then, so that it can notice a cancel.
+    const runsUnasked = isCostlyJob &&
+      names.some(([{ turns }, name]) => turns?.isDueForCheck(active, name));
+    const inherited = follows.find(({ obstacle }) => obstacle)?.obstacle;
+    const charges = runsUnasked || inherited ? [] : this.#chargesOf(active);
+    const isScarce = charges.some((charge) => charge.cost > 0 && !isAmple(charge));
+    const looksFirst = isCostlyJob && isScarce && (this.#lookCounts.get(active) ?? 0) < MAX_LOOKS;
+    if (this.#shares && charges.length > 0) charges.push(...this.#shares.charges(readsOtherQueues));
+    const known = charges.find(({ knownWaitMs }) => knownWaitMs > 0);
+    const earlier = known ? charges.slice(0, charges.indexOf(known)) : charges;
+    // A cost that does not fit must be the reason for a refusal, or it would get no turn. So the
+    // charges before a known obstacle are still looked at, if any has a cost.
+    candidate.charges = !known || earlier.some(({ cost }) => cost > 1) ? earlier : [];
+    candidate.obstacle = known ? { charge: known, waitMs: () => known.knownWaitMs } : inherited;
+    candidate.onlyLooks = runsUnasked || looksFirst || known !== undefined;
+  }
+
+  /** Sets the obstacles of the candidates that may not start, and counts the others. */
+  async #decide(all: readonly Candidate[]): Promise<void> {
+    const candidates = all.filter(({ charges }) => charges.length > 0);
+    if (candidates.length === 0) return;
+    if (this.#booker && await bookInOneCall(this.#booker, candidates)) return;
+    this.#booker = undefined;
+    await lookThenTake(candidates);
+  }
+
+  async #answer({ onRefused, resolve }: Request, candidates: readonly Candidate[]): Promise<void> {
+    const waitsMs = await Promise.all(candidates.map(({ obstacle }) => obstacle?.waitMs()));
+    for (const [index, { active, charges, onlyLooks, obstacle }] of candidates.entries()) {
+      if (obstacle) onRefused(active, this.#refusalOf(obstacle.charge, waitsMs[index]!));
+      else if (onlyLooks) {
+        active.chargePoint = "atUserCode";
+        const lookCount = this.#lookCounts.get(active) ?? 0;
+        if (charges.length > 0) this.#lookCounts.set(active, lookCount + 1);
+      } else for (const [{ turns }, name] of this.#namesOf(active)) turns?.forget(active, name);
+    }
+    resolve(candidates.filter(({ obstacle }) => !obstacle).map(({ active }) => active));
+  }
+
+  /** An outage says nothing about the room, so it must not lead to a promise or a turn. */
+  #refusalOf({ counter: { limit, store }, name, refuse }: Charge, waitMs: number): Refusal {
+    const failing = [store, this.#booker].find((store) => store?.failure);
+    if (failing) return { limit, name, waitMs: Math.max(1, failing.backOffMs) };
+    return refuse(waitMs || RACE_WAIT_MS);
+  }
+}
+
+/** Like `lookThenTake`, in one atomic call. Returns false if the store cannot book. */
+async function bookInOneCall(
+  booker: SharedLimit,
+  candidates: readonly Candidate[],
+): Promise<boolean> {
+  const allCharges = candidates.flatMap(({ charges }) => charges);
+  const windows = [...new Map(allCharges.map((charge) => [charge.name, charge])).values()];
+  const indexByName = new Map(windows.map(({ name }, index) => [name, index]));
+  const result = await booker.book({
+    windows: windows.map(({ name, shareMax, counter: { limit } }) => (
+      { name, max: shareMax ?? limit.max, perMs: limit.perMs }
+    )),
+    messages: candidates.map(({ charges, onlyLooks, follows }) => ({
+      charges: charges.map(({ name, cost }) => ({ window: indexByName.get(name)!, cost })),
+      onlyLooks,
+      follows: follows.map((other) => candidates.indexOf(other)).filter((index) => index >= 0),
+    })),
+  });
+  if (result === "declined") return false;
+  for (const [index, { counter, name }] of windows.entries()) {
+    if (result) counter.store.remember(name, result.states[index]!);
+  }
+  for (const [index, candidate] of candidates.entries()) {
+    const { charges, follows } = candidate;
+    const refusal = result?.refusals[index];
+    if (result && !refusal) continue;
+    // Without an answer, the first charge stands for them all.
+    const charge = charges.find(({ name }) => indexByName.get(name) === refusal?.window);
+    candidate.obstacle = follows.find(({ obstacle }) => obstacle)?.obstacle ??
+      { charge: charge ?? charges[0]!, waitMs: () => refusal?.waitMs ?? 0 };
+  }
+  return true;
+}
+
+/** A batch keeps the order of a partition or key, so a member follows the last one of each. */
+function candidatesOf(deliveries: readonly ActiveDelivery[]): Candidate[] {
+  const candidates: Candidate[] = [];
+  for (const active of deliveries) {
+    const lastWithSame = (lineOf: (active: ActiveDelivery) => unknown): Candidate | undefined =>
+      lineOf(active) === undefined
+        ? undefined
+        : candidates.findLast((other) => lineOf(other.active) === lineOf(active));
+    const follows = [
+      lastWithSame(({ delivery }) => delivery.orderingUnit),
+      lastWithSame(({ placement }) => placement.key),
+    ].filter((other) => other !== undefined);
+    candidates.push({ active, follows, charges: [], onlyLooks: false });
+  }
+  return candidates;
+}

@@ -1,0 +1,106 @@
+/**
+ * Divides a shared quota by the weights of `priority`, among the queues of all workers.
+ *
+ * 1. A queue that lacks starts pauses its yield limit (`priority/rate_claim.ts`). That is a guard for
+ *    the other queues, which remember the pause, and book again without the guard.
+ * 2. Each start also counts in its queue's _share window_. While other queues' pauses last, that
+ *    window's `max` is the queue's part of the capacity. Otherwise it is unreachable.
+ *
+ * All this is skipped while the quota is plentiful, because it costs a custom store further calls.
+ *
+ * @module
+ */
+
+import type { Clock } from "../../core/clock.ts";
+import { UNREACHABLE_MAX, yieldLimitFor } from "../api/queue_options.ts";
+import type { Charge, SharedCounter } from "./charges.ts";
+import { counterNameOf, type Refusal } from "./counters.ts";
+
+/** One weighted queue's share. */
+export class QuotaShares {
+  /** The shared limits without a key. The first gives the share its store and its period. */
+  readonly #counters: readonly SharedCounter[];
+  readonly #clock: Clock;
+  readonly #weight: number;
+  /** The other queues' weights, by the name of their yield limit. */
+  readonly #otherWeights: Map<string, number> = new Map();
+  readonly #shareName: string;
+  /** The window that counts the starts of all queues, to find their mean cost. */
+  readonly #allStartsName: string;
+  #waitsUntilMs = -Infinity;
+
+  constructor(
+    queue: string,
+    weights: ReadonlyMap<string, number>,
+    counters: readonly SharedCounter[],
+    clock: Clock,
+  ) {
+    const nameOf = (owner: string): string =>
+      counterNameOf(yieldLimitFor(counters[0]!.limit, owner), queue);
+    this.#counters = counters;
+    this.#clock = clock;
+    this.#weight = weights.get(queue)!;
+    for (const [other, weight] of weights) {
+      if (other !== queue) this.#otherWeights.set(nameOf(other), weight);
+    }
+    this.#shareName = nameOf(`${queue}>share`);
+    this.#allStartsName = nameOf(">starts");
+  }
+
+  /** How long the queue has used up its share; 0 or less if it has not. */
+  get waitMs(): number {
+    return this.#waitsUntilMs - this.#clock.elapsed();
+  }
+
+  isGuard({ name }: Charge): boolean {
+    return this.#otherWeights.has(name);
+  }
+
+  /** Returns what a start needs besides the limits themselves. */
+  charges(includesGuards: boolean): Charge[] {
+    if (!this.#counters.some(({ store, name }) => store.wasScarce(name))) return [];
+    const counter = this.#counters[0]!;
+    const { limit, store } = counter;
+    const refuse = (waitMs: number): Refusal => ({ limit, name: this.#shareName, waitMs });
+    const plain = { counter, cost: 1, shareMax: UNREACHABLE_MAX, knownWaitMs: 0, refuse };
+    const charges: Charge[] = [];
+    let totalWeight = this.#weight;
+    let firstPauseMs = Infinity;
+    for (const [name, weight] of this.#otherWeights) {
+      const pausedMs = store.remainingWaitMs(name);
+      if (pausedMs > 0) {
+        totalWeight += weight;
+        firstPauseMs = Math.min(firstPauseMs, pausedMs);
+      } else if (includesGuards) charges.push({ ...plain, name, cost: 0 });
+    }
+    const samePeriod = this.#counters.filter((other) => other.limit.perMs === limit.perMs);
+    const capacity = Math.min(
+      UNREACHABLE_MAX,
+      ...samePeriod.map((other) => this.#capacityOf(other)),
+    );
+    charges.push({
+      ...plain,
+      name: this.#shareName,
+      ...firstPauseMs < Infinity && { shareMax: Math.ceil(capacity * this.#weight / totalWeight) },
+      knownWaitMs: this.waitMs,
+      refuse: (waitMs: number): Refusal => {
+        // The share grows when a pause ends.
+        this.#waitsUntilMs = this.#clock.elapsed() + Math.min(waitMs, firstPauseMs);
+        return refuse(Math.min(waitMs, firstPauseMs));
+      },
+    });
+    if (samePeriod.some(({ turns }) => turns)) {
+      charges.push({ ...plain, name: this.#allStartsName });
+    }
+    return charges;
+  }
+
+  /** Returns how many messages a limit admits in a period. */
+  #capacityOf({ limit: { max }, name, store, turns }: SharedCounter): number {
+    if (turns === undefined) return max;
+    const usedUnits = max - (store.unusedOf(name) ?? max);
+    const unusedStarts = this.#counters[0]!.store.unusedOf(this.#allStartsName);
+    const starts = UNREACHABLE_MAX - (unusedStarts ?? UNREACHABLE_MAX);
+    return max / (usedUnits > 0 && starts > 0 ? usedUnits / starts : turns.meanCost);
+  }
+}

@@ -213,7 +213,7 @@ async function bookInOneCall(
   const indexByName = new Map(windows.map(({ name }, index) => [name, index]));
   const result = await booker.book({
     windows: windows.map(({ name, shareMax, counter: { limit } }) => (
-      { name, max: shareMax ?? limit.max, perMs: limit.perMs }
+      { name, max: shareMax ?? limit.max, perMs: limit.perMs, isKeyed: limit.key !== undefined }
     )),
     messages: candidates.map(({ charges, onlyLooks, follows }) => ({
       charges: charges.map(({ name, cost }) => ({ window: indexByName.get(name)!, cost })),

@@ -176,6 +176,21 @@ async function withRedisLimits(
   }
 }
 
+test(
+  "a worker's limit without a key has a permanent window, even if its name looks like it has one",
+  () =>
+    withRedisLimits(async (_, admin) => {
+      const companion = redisCompanion(redis().url);
+      const bq = new BabelQueue(memory(), { companion, rateLimit: { ...LIMIT, name: "api/2" } });
+      bq.handle(URN, () => {});
+      await bq.publish(URN, {});
+      await bq.consume().finally(() => bq.close());
+
+      assert.equal(await admin.pttl(`${RATE}memory:api/2/${HOUR_MS}`), -1);
+    }),
+  { ignore: noRedis },
+);
+
 /** Stores a window with one start as release 0.20.0 does: without an expiry, and listed. */
 async function storeListedWindow(admin: Redis, name: string, endsAtMs: number): Promise<void> {
   await admin.hset(RATE + name, { first: 1, last: 1, used: 1, paused: 0, 1: `${endsAtMs} 1` });

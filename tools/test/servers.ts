@@ -23,6 +23,7 @@ const SERVERS_BY_FUNCTION: Readonly<Record<string, readonly string[]>> = {
   absentChromium: ["chromium"],
   absentKafka: ["kafka"],
   absentLaravel: ["laravel"],
+  absentMiniredis: ["miniredis"],
   absentPgbouncer: ["pgbouncer"],
   absentPromtool: ["promtool"],
   absentPublicSuite: ["conformance"],

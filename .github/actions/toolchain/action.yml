@@ -1,9 +1,13 @@
 name: Toolchain
-description: Installs the Python, Java, Maven and GCC that the tests need, which are newer than Debian's.
+description: Installs the Python, Java, Maven, Go and GCC that the tests need, which are newer than Debian's.
 
 runs:
   using: composite
   steps:
+    - uses: actions/setup-go@v6
+      with:
+        go-version-file: tests/fixtures/brokers/programs/miniredis/go.mod
+        cache: false
     - uses: mamba-org/setup-micromamba@v2
       with:
         micromamba-binary-path: /usr/local/bin/micromamba

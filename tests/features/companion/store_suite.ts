@@ -23,6 +23,7 @@ import assert from "node:assert/strict";
 import type { Link } from "../../../features/companion/link.ts";
 import { hasParkedTimers } from "../../../features/companion/timers/waiting_timers.ts";
 import { eventually, test, type TestOptions } from "../../fixtures/harness.ts";
+import { BOOKING_CASES } from "../rate_limit/booking_suite.ts";
 
 /** The storage behind one test's stores, such as a key prefix or tables. It starts empty. */
 export interface StoreBackend {
@@ -866,6 +867,12 @@ const CASES: Readonly<Record<string, Case>> = {
     assert.equal(taken, 0);
     assert.ok(waitMs > 3_000_000 && waitMs <= 3_600_001, `the wait is ${waitMs} ms`);
   },
+
+  ...Object.fromEntries(
+    Object.entries(BOOKING_CASES).map((
+      [behaviour, run],
+    ): [string, Case] => [behaviour, (store) => run(store.rateLimits!())]),
+  ),
 
   async "a delayed message reaches a worker, and a cancelled one does not"(store) {
     const bq = new BabelQueue(memory(), { companion: defineCompanion(store), deadLetter: true });

@@ -25,6 +25,7 @@ import {
 } from "../../../features/rate_limit/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "../../fixtures/databases.ts";
+import { BOOKING_CASES } from "./booking_suite.ts";
 import { countStarts, maxStartsWithin, type RecordedGrant, recordingStore } from "./fixture.ts";
 import { redisClientsOfFile } from "../idempotency/stores.ts";
 
@@ -53,6 +54,10 @@ function assertWaitIsAbout(waitMs: number, expectedMs: number): void {
 }
 
 function testCommonBehaviour(testStore: StoreTest<StoreFixture>): void {
+  for (const [behaviour, run] of Object.entries(BOOKING_CASES)) {
+    testStore(behaviour, ({ store }) => run(store));
+  }
+
   testStore(
     "take() grants up to max, and returns the starts left and the wait",
     async ({ store }) => {

@@ -13,7 +13,8 @@
  *
  * With `--features`, `--from 2000001` runs only fleets of fair workers, `--from 3000001` only
  * workers that share a cap, `--from 4000001` only queues in an order, and `--from 5000001` only
- * those with a shared cap and a shared rate too.
+ * those with a shared cap and a shared rate too. From 6000001 on, all rate limits are shared, and
+ * half of the stores cannot book.
  *
  * The long run has `--seeds 10000`, `--features --seeds 10000` and `--flow --seeds 3000`. The short
  * run uses a twentieth of the seeds.

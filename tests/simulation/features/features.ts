@@ -160,7 +160,12 @@ export const FEATURES: readonly Feature[] = [
     name: "shared limit",
     share: 0.35,
     needs: ["rate limit", "keyed limit"],
-    add: ({ settings, chance }) => void (chance.pick(settings.limits).isShared = true),
+    add(world): void {
+      const { settings: { limits }, chance } = world;
+      for (const limit of world.has("all shared") ? limits : [chance.pick(limits)]) {
+        limit.isShared = true;
+      }
+    },
   },
   { name: "429", share: 0.15, add: (world) => add429(world, false) },
   { name: "429 keyOnly", share: 0.5, needs: ["keyed limit"], add: (world) => add429(world, true) },

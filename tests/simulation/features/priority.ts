@@ -24,6 +24,7 @@ export function addPriority(world: World): void {
   settings.priority = chance.hits(0.6)
     ? queues
     : Object.fromEntries(queues.map((queue) => [queue, chance.pick([1, 3, 9])]));
+  if (!Array.isArray(settings.priority)) world.log.seen.add("weights");
   // The checks that retry and restart jobs know only `QUEUE`. Its rank varies.
   for (const work of works) if (!work.isJob) work.queue = chance.pick(queues);
 }

@@ -17,7 +17,12 @@ import { test } from "../../fixtures/harness.ts";
 import { expectGreen } from "../report.ts";
 import { BROKERS } from "./brokers.ts";
 import { SEEDS, SHORT_SEEDS } from "./extent.ts";
-import { FIRST_COMBINED_SEED, FIRST_PRIORITY_SEED } from "./seeds.ts";
+import {
+  FIRST_ALL_SHARED_SEED,
+  FIRST_COMBINED_SEED,
+  FIRST_PRIORITY_SEED,
+  storeCanBook,
+} from "./seeds.ts";
 
 const SEEDS_PER_TEST = 250;
 const SHORT_RUN_PRIORITY_SEEDS = 60;
@@ -66,6 +71,19 @@ test(
       for (const label of (await expectGreen(seed, "features")).seen) unseenLabels.delete(label);
     }
     assert.deepEqual([...unseenLabels], [], `no seed covers: ${[...unseenLabels].join(", ")}`);
+  },
+  { timeoutMs: 900_000 },
+);
+
+test(
+  `every rule holds in ${COMBINED_SEEDS} histories whose rate limits are all shared`,
+  async () => {
+    const weightedStores = new Set<string>();
+    for (let seed = FIRST_ALL_SHARED_SEED; seed < FIRST_ALL_SHARED_SEED + COMBINED_SEEDS; seed++) {
+      const { seen } = await expectGreen(seed, "features");
+      if (seen.has("weights")) weightedStores.add(storeCanBook(seed) ? "books" : "takes");
+    }
+    assert.deepEqual([...weightedStores].sort(), ["books", "takes"]);
   },
   { timeoutMs: 900_000 },
 );

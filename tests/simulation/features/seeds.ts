@@ -36,6 +36,17 @@ export const FIRST_PRIORITY_SEED = 4_000_001;
  */
 export const FIRST_COMBINED_SEED = 5_000_001;
 
+/** From this seed on, all of a history's rate limits are shared, and not just one. */
+export const FIRST_ALL_SHARED_SEED = 6_000_001;
+
+/**
+ * Returns true if the rate limits count in a built-in store, which can book. Otherwise the store has
+ * only `take` and `pause`. With all limits shared, the two kinds alternate every four seeds.
+ */
+export function storeCanBook(seed: number): boolean {
+  return seed >= FIRST_ALL_SHARED_SEED ? seed % 8 < 4 : seed >= FIRST_COMBINED_SEED;
+}
+
 export function hasSharedCap(seed: number): boolean {
   if (seed >= FIRST_COMBINED_SEED) return true;
   return seed >= FIRST_PRIORITY_SEED ? seed % 3 === 0 : seed >= FIRST_CAPPED_SEED;

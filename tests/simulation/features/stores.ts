@@ -3,7 +3,7 @@
  *
  * - `companion`: the real in-memory store for timers, jobs and the _line_ (a fair queue's backlog).
  * - `claims`: the real in-memory idempotency store.
- * - `limits`: a store for shared rate limits.
+ * - `limits`: a store for shared rate limits: the real in-memory one, or one that cannot book.
  *
  * @module
  */
@@ -20,6 +20,7 @@ import {
 import { type ClaimingStore, InMemoryStore } from "@bq/core/idempotency";
 import type { RateLimitGrant, RateLimitRequest, RateLimitStore } from "@bq/core/rate-limit";
 import { markFull } from "@bq/core/transport";
+import type { Booking, BookingResult, BookingStore } from "../../../runtime/api/booking.ts";
 import { withUnused } from "../../../runtime/api/rate_limit_store.ts";
 import { ProcessClock } from "../time.ts";
 import { withoutPadding } from "./broker.ts";
@@ -51,7 +52,7 @@ const STORE_METHODS = {
     writes: ["put", "swap", "replace", "claim", "remove", "postpone", "cancel", "report", "change"],
   },
   claims: { reads: ["seen"], writes: ["remember", "forget", "claim", "extend", "release"] },
-  limits: { reads: [], writes: ["take", "pause"] },
+  limits: { reads: [], writes: ["take", "pause", "book"] },
 } as const;
 
 export class Stores {
@@ -70,7 +71,7 @@ export class Stores {
     this.#stores = {
       companion: new WatchedTimers(world),
       claims: new InMemoryStore({ clock: new ProcessClock(world.time, 0, () => 0) }),
-      limits: new SharedLimits(world),
+      limits: world.has("booking") ? bookingLimits(world) : new SharedLimits(world),
     };
   }
 
@@ -123,7 +124,8 @@ export class Stores {
   }
 
   limitsOf(client: Client): RateLimitStore {
-    return this.#connect(client, "limits");
+    const store = this.#connect<Required<BookingStore>>(client, "limits");
+    return this.#world.has("booking") ? store : { take: store.take, pause: store.pause };
   }
 
   #connect<Store>(client: Client, name: StoreName): Store {
@@ -198,6 +200,10 @@ export class Stores {
       const { taken } = answer as RateLimitGrant;
       world.notifyRules((rule) => rule.grantAnswered?.(taken, 2 * oneWayMs));
     }
+    if (method === "book") {
+      const taken = countBooked(args[0] as Booking, answer as BookingResult);
+      world.notifyRules((rule) => rule.grantAnswered?.(taken, 2 * oneWayMs));
+    }
     if (oneWayMs > 0) await client.clock.sleep(oneWayMs);
     if (how === "isUncertain" && isWrite) {
       log.step(client.name, `gets no answer from the store: ${store}.${method}`);
@@ -254,9 +260,29 @@ function stripPadding(timer: StoredTimer): StoredTimer {
   return { ...timer, data: withoutPadding(timer.data) };
 }
 
-/** Returns true for a limit that only carries the pauses of `priority`. */
+/** Returns true for a window that only carries the pauses or the shares of `priority`. */
 function isYieldLimit(name: string): boolean {
   return name.includes(">");
+}
+
+function countBooked({ messages }: Booking, { refusals }: BookingResult): number {
+  return messages.filter(({ onlyLooks }, index) => !onlyLooks && !refusals[index]).length;
+}
+
+/** The built-in store, which reports the starts that it books. A worker then only looks by `take`. */
+function bookingLimits(world: World): BookingStore {
+  const clock = new ProcessClock(world.time, 0, () => 0);
+  const store: BookingStore = new MemoryCompanionStore().rateLimits(clock);
+  return {
+    ...store,
+    async book(booking): Promise<BookingResult> {
+      const result = (await store.book!(booking))!;
+      const taken = countBooked(booking, result);
+      if (taken > 0) world.log.step("limits", `book ${taken}`);
+      world.notifyRules((rule) => rule.granted?.(taken));
+      return result;
+    },
+  };
 }
 
 /** An exact sliding-window store. Like the built-in stores, it reports `unused` during a pause. */

@@ -17,6 +17,7 @@ import { Broker, type DeliveryRecord } from "./broker.ts";
 import { type BrokerKind, BROKERS, FAIR_BROKERS, TIERLESS_BROKERS } from "./brokers.ts";
 import type { Client } from "./client.ts";
 import {
+  FIRST_ALL_SHARED_SEED,
   FIRST_CAPPED_SEED,
   FIRST_COMBINED_SEED,
   FIRST_FLEET_SEED,
@@ -24,6 +25,7 @@ import {
   hasFairQueue,
   hasLongBacklogs,
   hasSharedCap,
+  storeCanBook,
   usesDefaults,
 } from "./seeds.ts";
 import { Stores } from "./stores.ts";
@@ -171,6 +173,8 @@ export class World {
     if (hasSharedCap(seed)) this.features.add("shared cap");
     if (seed >= FIRST_PRIORITY_SEED) this.features.add("several queues");
     if (seed >= FIRST_COMBINED_SEED) this.features.add("all limits");
+    if (seed >= FIRST_ALL_SHARED_SEED) this.features.add("all shared");
+    if (storeCanBook(seed)) this.features.add("booking");
     if (hasLongBacklogs(seed)) this.features.add("steady load");
     this.usesDefaults = usesDefaults(seed);
     const brokers = this.usesDefaults ? [...BROKERS, ...TIERLESS_BROKERS] : BROKERS;

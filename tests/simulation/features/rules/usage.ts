@@ -1,5 +1,7 @@
 /**
  * Rule 15: while a tenant has a backlog, the limits that hold it back are at least 90 % used.
+ * For a quota, the manual promises that only with a built-in store whose round trip is at most 2 % of
+ * a period of a second or more. Every healthy store here is that near, and no period is shorter.
  *
  * Only one of several limits can be expected to be full. A tenant's _usage_ at a moment is therefore
  * that of its fullest limit: a shared cap, a shared quota, or the workers' own limits. Its average
@@ -130,6 +132,7 @@ export class Usage implements Rule {
     }
     // The rule is about shared limits. `progress.ts` checks that a worker uses its own slots.
     if (usage >= MIN_USAGE || mainLimit === "workers' own limits") return;
+    if (mainLimit === "quota" && !this.#world.has("booking")) return;
     const detail = `${tenant} gets ${
       (100 * usage).toFixed(1)
     } % of the ${mainLimit} for ${lengthMs} ms`;

@@ -1,0 +1,173 @@
+/**
+ * Tests how a worker asks its shared rate limits (`runtime/flow/bookings.ts`), and how weights divide
+ * their quota among several workers (`quota_shares.ts`). A _built-in_ store decides on all limits in
+ * one call of `book`. A _custom_ store has only `take` and `pause`.
+ *
+ * @module
+ * @level unit
+ */
+
+import assert from "node:assert/strict";
+import type { RunOptions } from "@bq/core";
+import { Jobs } from "@bq/core/jobs";
+import type { BookingStore } from "../../../runtime/api/booking.ts";
+import { type Fleet, key, URN, withFleet } from "../../features/companion/fleet_fixture.ts";
+import { test } from "../../fixtures/harness.ts";
+
+const STORE_KINDS = ["built-in", "custom"] as const;
+
+/** Returns a store that is `roundTripMs` away, and the names of the methods that were called. */
+function distantStore(fleet: Fleet, kind: typeof STORE_KINDS[number], roundTripMs: number) {
+  const limits: BookingStore = fleet.store.rateLimits(fleet.clock);
+  const calls: string[] = [];
+  const away = <T>(method: string, call: () => Promise<T>): Promise<T> => {
+    calls.push(method);
+    return fleet.callAway(roundTripMs, call);
+  };
+  const store: BookingStore = {
+    take: (name, request) => away("take", () => limits.take(name, request)),
+    pause: (name, forMs) => away("pause", () => limits.pause!(name, forMs)),
+    ...kind === "built-in" && { book: (booking) => away("book", () => limits.book!(booking)) },
+  };
+  return { store, calls };
+}
+
+function startWorkers(fleet: Fleet, count: number, run: RunOptions): void {
+  for (let n = 0; n < count; n++) {
+    const { bq, work } = fleet.member({});
+    void bq.handle(URN, work).run(run);
+  }
+}
+
+function startsOf({ runs }: Fleet, queue: string, fromMs: number): number {
+  return runs.filter((run) => run.queue === queue && run.fromMs >= fromMs).length;
+}
+
+test("a lower queue's job with a cost and a key starts after one call of the store", () =>
+  withFleet(async (fleet) => {
+    const { store, calls } = distantStore(fleet, "built-in", 50);
+    const rateLimit = [
+      { name: "requests", max: 500, perMs: 60_000, store },
+      { name: "tokens", max: 200_000, perMs: 60_000, cost: () => 100, store },
+      { name: "shop", max: 50, perMs: 60_000, key, store },
+    ];
+    const { bq, work } = fleet.member({ queue: "free" });
+    const jobs = new Jobs(bq).handle(URN, (data) => work(data));
+    void bq.run({ priority: ["paid", "free"], rateLimit });
+    const runJob = () =>
+      Promise.all([jobs.publish(URN, { key: "shop", ms: 0 }), fleet.clock.advance(2_000)]);
+    // The first job finds out that its key has plenty of room.
+    await runJob();
+    calls.length = 0;
+    await runJob();
+    assert.equal(fleet.runs.length, 2);
+    assert.deepEqual(calls, ["book"]);
+  }));
+
+test("a store that declines to book is asked once, and its limit still holds", () =>
+  withFleet(async (fleet) => {
+    let bookCount = 0;
+    const store: BookingStore = {
+      ...fleet.rateLimitStore(2),
+      book: () => Promise.resolve(void bookCount++),
+    };
+    await fleet.publish(20, () => ({ ms: 0 }));
+    fleet.start({ concurrency: 10, rateLimit: { max: 5, perMs: 60_000, store } });
+    await fleet.clock.advance(5_000);
+    assert.deepEqual({ starts: fleet.runs.length, bookCount }, { starts: 5, bookCount: 1 });
+  }));
+
+test("while bookings fail, nothing starts, the worker backs off, and no attempt is used", () =>
+  withFleet(async (fleet) => {
+    const { store: healthy } = distantStore(fleet, "built-in", 2);
+    let failureCount = 0;
+    const store: BookingStore = {
+      ...healthy,
+      book(booking) {
+        if (fleet.clock.elapsed() >= 10_000) return healthy.book!(booking);
+        failureCount++;
+        return Promise.reject(new Error("down"));
+      },
+    };
+    const rateLimit = [
+      { name: "requests", max: 100, perMs: 1_000, store },
+      { name: "tokens", max: 1_000, perMs: 60_000, cost: () => 10, store },
+    ];
+    await fleet.publish(4, () => ({ ms: 0 }));
+    fleet.start({ concurrency: 4, rateLimit });
+    await fleet.clock.advance(9_999);
+    assert.equal(fleet.runs.length, 0);
+    // The bound is a budget. Without a backoff, there would be hundreds of calls.
+    assert.ok(failureCount > 0 && failureCount <= 100, `${failureCount} bookings failed`);
+
+    await fleet.clock.advance(10_000);
+    assert.deepEqual(fleet.runs.map(({ attempt }) => attempt), [1, 1, 1, 1]);
+  }));
+
+for (const kind of STORE_KINDS) {
+  test(`customers over their quota cause no excess starts of the total in a ${kind} store`, () =>
+    withFleet(async (fleet) => {
+      await fleet.publish(900, (n) => ({ key: `customer-${Math.floor(n / 20)}`, ms: 0 }));
+      const { store } = distantStore(fleet, kind, 6);
+      const rateLimit = [
+        { name: "all", max: 20, perMs: 1_000, store },
+        { name: "each", max: 5, perMs: 60_000, key, store },
+      ];
+      startWorkers(fleet, 4, { concurrency: 10, rateLimit });
+      await fleet.clock.advance(8_000);
+
+      const startsMs = fleet.runs.map(({ fromMs }) => fromMs);
+      const startsInSecondFrom = (fromMs: number): number =>
+        startsMs.filter((atMs) => atMs >= fromMs && atMs < fromMs + 1_000).length;
+      assert.equal(Math.max(...startsMs.map(startsInSecondFrom)), 20);
+    }));
+
+  for (
+    const { what, limit } of [
+      { what: "starts", limit: { max: 30 } },
+      { what: "tokens", limit: { max: 21_000, cost: () => 700 } },
+    ]
+  ) {
+    test(`weights divide a quota of ${what} among two workers in a ${kind} store`, () =>
+      withFleet(async (fleet) => {
+        await fleet.publish(150, (n) => ({ key: `free-${n % 5}`, ms: 500 }), "free");
+        // The paying tenant's cap keeps most of its messages from being ready when the quota returns.
+        await fleet.publish(150, () => ({ key: "paying", ms: 500 }), "paid");
+        const { store } = distantStore(fleet, kind, 2);
+        startWorkers(fleet, 2, {
+          priority: { paid: 9, free: 1 },
+          concurrency: { max: 10, key, shared: { perKey: 3 } },
+          rateLimit: { ...limit, perMs: 15_000, store },
+        });
+        await fleet.clock.advance(59_500);
+
+        // The three periods after the first have 90 starts, and the weights give 81 and 9 of them.
+        // The margin is one start in each period.
+        const [paid, free] = [startsOf(fleet, "paid", 15_000), startsOf(fleet, "free", 15_000)];
+        assert.equal(paid + free, 90);
+        assert.ok(Math.abs(paid - 81) <= 3, `paid had ${paid} starts, and free ${free}`);
+      }));
+  }
+
+  test(`a queue with a low weight gets all of an idle queue's share in a ${kind} store`, () =>
+    withFleet(async (fleet) => {
+      await fleet.publish(150, () => ({ ms: 10 }), "free");
+      const { store } = distantStore(fleet, kind, 2);
+      const rateLimit = { max: 30, perMs: 15_000, store };
+      startWorkers(fleet, 2, { priority: { paid: 9, free: 1 }, concurrency: 10, rateLimit });
+      await fleet.clock.advance(59_500);
+      assert.equal(fleet.runs.length, 4 * 30);
+    }));
+}
+
+test("weights cost a custom store no further call while its quota is plentiful", () =>
+  withFleet(async (fleet) => {
+    const { store, calls } = distantStore(fleet, "custom", 2);
+    const rateLimit = { max: 5_000, perMs: 1_000, store };
+    startWorkers(fleet, 1, { priority: { paid: 9, free: 1 }, concurrency: 1, rateLimit });
+    await fleet.clock.advance(1_000);
+    calls.length = 0;
+    for (const queue of ["paid", "free"]) await fleet.publish(20, () => ({ ms: 10 }), queue);
+    await fleet.clock.advance(5_000);
+    assert.deepEqual({ starts: fleet.runs.length, calls: calls.length }, { starts: 40, calls: 40 });
+  }));

@@ -171,3 +171,22 @@ test("weights cost a custom store no further call while its quota is plentiful",
     await fleet.clock.advance(5_000);
     assert.deepEqual({ starts: fleet.runs.length, calls: calls.length }, { starts: 40, calls: 40 });
   }));
+
+test("weights count under the names that workers of other releases must agree on", () =>
+  withFleet(async (fleet) => {
+    const remote = fleet.rateLimitStore(2);
+    const names = new Set<string>();
+    const store: BookingStore = {
+      ...remote,
+      take: (name, request) => (names.add(name), remote.take(name, request)),
+    };
+    await fleet.publish(20, () => ({ ms: 10 }), "free");
+    const rateLimit = { name: "api", max: 100, perMs: 1_000, cost: () => 10, store };
+    startWorkers(fleet, 1, { priority: { paid: 9, free: 1 }, rateLimit });
+    await fleet.clock.advance(3_000);
+    assert.deepEqual([...names].filter((name) => name.startsWith("api>")).sort(), [
+      "api>>starts/1000",
+      "api>free>share/1000",
+      "api>paid/1000",
+    ]);
+  }));

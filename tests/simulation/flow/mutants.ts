@@ -110,7 +110,7 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
     symbol: "takeFrom",
     text: `left : taken`,
     instead: `left : taken + 1`,
-    seed: 6,
+    seed: 31,
   },
   {
     name: "runs one handler too many for a key",

@@ -6,7 +6,11 @@
  */
 
 import { messageOf } from "../../core/thrown.ts";
-import { createCommandSender, type RedisStoreClient } from "../idempotency/redis_client.ts";
+import {
+  createCommandSender,
+  hasOneServer,
+  type RedisStoreClient,
+} from "../idempotency/redis_client.ts";
 import type { BookingStore } from "../../runtime/api/booking.ts";
 import type { RateLimitStore } from "../../runtime/api/rate_limit_store.ts";
 import { checkOptions, namePart } from "../../internal/util/option_checks.ts";
@@ -23,6 +27,8 @@ export interface RedisRateLimitStoreOptions {
   readonly prefix?: string;
 }
 
+/** Keys with the same hash tag are on the same server. */
+const HASH_TAG = /^[^{]*\{[^}]+\}/;
 const DEFAULT_PREFIX = "bq:rate:";
 
 /**
@@ -52,16 +58,17 @@ export function redisRateLimitStore(
     const keys = names.map((name) => prefix + name);
     return send(["EVAL", source, `${keys.length}`, ...keys, stepJson], keys[0]!);
   }));
-  let hasSeveralSlots = false;
+  // A function or a wrapper may choose the server by key, and a booking goes to its first key's.
+  let mayHaveSeveralServers = !hasOneServer(client) && !HASH_TAG.test(prefix);
   // A booking is its own probe: a cluster refuses keys of different slots before the script runs.
   const probingStore: Required<BookingStore> = {
     ...store,
     async book(booking, signal) {
       try {
-        return hasSeveralSlots ? undefined : await store.book.call(this, booking, signal);
+        return mayHaveSeveralServers ? undefined : await store.book.call(this, booking, signal);
       } catch (error) {
         if (!/CROSSSLOT|same (hash )?slot/i.test(messageOf(error))) throw error;
-        hasSeveralSlots = true;
+        mayHaveSeveralServers = true;
         return undefined;
       }
     },

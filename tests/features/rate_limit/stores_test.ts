@@ -321,7 +321,7 @@ for (const { name, ignore, open } of await redisClientsOfFile()) {
   const testStore: StoreTest<StoreFixture> = (behaviour, body) =>
     test(`redis, ${name}: ${behaviour}`, async () => {
       const [client, close] = await open();
-      const [prefix, send] = [`${tableName()}:`, createCommandSender(client)];
+      const [prefix, send] = [`{${tableName()}}:`, createCommandSender(client)];
       try {
         await body({
           store: redisRateLimitStore(client, { prefix }),

@@ -49,7 +49,7 @@ export interface Step {
   readonly pauseMs: number;
 }
 
-/** In each state, `taken` is the number of starts that the step has added to the window. */
+/** If the step has one window, its state's `taken` is the number of starts that were added. */
 export interface StepResult extends BookingResult {
   readonly states: readonly RateLimitGrant[];
 }

@@ -5,8 +5,9 @@
  * 1. Read each row of the step, with its `revision` and the database's time.
  * 2. Compute the new windows in this process. A step that changes nothing ends here.
  * 3. Write each changed row if its revision is unchanged.
- * 4. If another writer came first, subtract the starts from the rows that were written, back off,
- *    and start again. A failure between the writes wastes starts, but never exceeds a limit.
+ * 4. If another writer came first in a row, add the starts to that row as it is now.
+ * 5. If they no longer fit, refuse their messages, and subtract those from the other rows. A failure
+ *    between the writes wastes starts, but never exceeds a limit.
  *
  * The database user needs permission to select, insert, update and delete, on the primary.
  *
@@ -50,6 +51,8 @@ interface Row {
 
 /** A row's new window, which has `taken` more starts in its newest entry. */
 interface Change extends StepWindow, Omit<Row, "nowMs"> {
+  /** Its place in `Step.windows`. */
+  readonly index: number;
   readonly taken: number;
 }
 
@@ -86,34 +89,55 @@ export class WindowTable {
       const changes = step.windows.flatMap((limit, index) => {
         const [row, window, { taken }] = [rows[index]!, windows[index]!, result.states[index]!];
         const isUnchanged = taken === 0 && window.pausedUntilMs === row.window.pausedUntilMs;
-        return isUnchanged ? [] : [{ ...limit, window, revision: row.revision, taken }];
+        return isUnchanged ? [] : [{ ...limit, index, window, revision: row.revision, taken }];
       });
-      return await this.#tryWriteAll(db, changes) && result;
+      // Most races are for a row without a key. It goes first, so that losing it leaves nothing to undo.
+      const [first, ...others] = changes.toSorted((a, b) =>
+        Number(a.isKeyed ?? false) - Number(b.isKeyed ?? false) || a.perMs - b.perMs
+      );
+      if (first === undefined) return result;
+      if (others.length === 0) {
+        return await this.#tryWrite(db, first.name, first.window, first.revision) && result;
+      }
+      const written = [await this.#add(db, first, signal)];
+      if (written[0]!.taken === 0) return false;
+      written.push(...await Promise.all(others.map((change) => this.#add(db, change, signal))));
+      const { refusals, excess } = refuseUnwritten(step, result, written);
+      const latest = [...windows];
+      await Promise.all(written.map(async (change) => {
+        latest[change.index] = await this.#subtract(db, change, excess[change.index]!);
+      }));
+      return { refusals, states: advance(latest, { ...step, messages: [] }, nowMs).result.states };
     });
   }
 
-  /** Returns false, with no start counted, if another writer came first in any row. */
-  async #tryWriteAll(db: SqlRunner, changes: readonly Change[]): Promise<boolean> {
-    // Most races are for a row without a key. It goes first, so that losing it leaves nothing to undo.
-    const [first, ...others] = changes.toSorted((a, b) =>
-      Number(a.isKeyed ?? false) - Number(b.isKeyed ?? false) || a.perMs - b.perMs
-    );
-    if (first === undefined) return true;
-    const write = ({ name, window, revision }: Change) =>
-      this.#tryWrite(db, name, window, revision);
-    if (!await write(first)) return false;
-    const isWritten = await Promise.all(others.map(write));
-    if (isWritten.every(Boolean)) return true;
-    const written = [first, ...others.filter((_, index) => isWritten[index])];
-    await Promise.all(written.map((change) => this.#subtract(db, change)));
-    return false;
+  /**
+   * Returns the change as it was written, with `taken` 0 if its starts no longer fit. A step with many
+   * rows would hardly ever win all their races at once, so a lost race repeats only its own row.
+   */
+  async #add(db: SqlRunner, change: Change, signal?: AbortSignal): Promise<Change> {
+    const { name, taken } = change;
+    if (await this.#tryWrite(db, name, change.window, change.revision)) return change;
+    const messages = [{ charges: [{ window: 0, cost: taken }], onlyLooks: false, follows: [] }];
+    const step = { windows: [change], messages, pauseMs: 0 };
+    return await this.#retryLostRaces(async () => {
+      const row = await this.#read(db, name);
+      signal?.throwIfAborted();
+      const { windows: [window], result } = advance([row.window], step, row.nowMs);
+      if (result.refusals[0]) return { ...change, window: row.window, taken: 0 };
+      return await this.#tryWrite(db, name, window!, row.revision) &&
+        { ...change, window: window! };
+    });
   }
 
-  async #subtract(db: SqlRunner, { name, window: { entries }, taken }: Change): Promise<void> {
-    const [endsAtMs] = entries.at(-1)!;
-    await this.#retryLostRaces(async () => {
-      const { window, revision } = await this.#read(db, name);
-      return await this.#tryWrite(db, name, withoutStarts(window, endsAtMs, taken), revision);
+  /** Takes `count` of a written change's starts back, and returns the row's window. */
+  async #subtract(db: SqlRunner, change: Change, count: number): Promise<Window> {
+    if (count === 0 || change.taken === 0) return change.window;
+    const [endsAtMs] = change.window.entries.at(-1)!;
+    return await this.#retryLostRaces(async () => {
+      const row = await this.#read(db, change.name);
+      const window = withoutStarts(row.window, endsAtMs, count);
+      return await this.#tryWrite(db, change.name, window, row.revision) && window;
     });
   }
 
@@ -170,4 +194,28 @@ export class WindowTable {
     this.#insertsUntilPurge = INSERTS_BETWEEN_PURGES;
     return retryOnConflict(() => db.execute(this.#sql.purge));
   }
+}
+
+/**
+ * Refuses the messages that need a row whose room another writer has taken, and those that follow
+ * them. `excess` is, for each window, the starts of these messages.
+ */
+function refuseUnwritten(
+  step: Step,
+  result: StepResult,
+  changes: readonly Change[],
+): Pick<StepResult, "refusals"> & { readonly excess: readonly number[] } {
+  const unwritten = new Set(changes.filter(({ taken }) => taken === 0).map(({ index }) => index));
+  const refusals = [...result.refusals];
+  const excess = step.windows.map(() => 0);
+  for (const [index, { charges, onlyLooks, follows }] of step.messages.entries()) {
+    if (refusals[index]) continue;
+    const unmet = charges.find(({ window }) => unwritten.has(window));
+    refusals[index] = follows.map((earlier) => refusals[earlier]).find(Boolean) ??
+      (unmet && { window: unmet.window, waitMs: 0 });
+    if (refusals[index] && !onlyLooks) {
+      for (const { window, cost } of charges) excess[window]! += cost;
+    }
+  }
+  return { refusals, excess };
 }

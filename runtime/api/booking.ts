@@ -48,7 +48,8 @@ export interface BookingRefusal {
   readonly window: number;
   /**
    * The time until the window's pause is over and the cost fits, given the messages counted so far.
-   * It is 0 if only messages that look are in the way. A cost above `max` waits for an empty window.
+   * It is 0 if only messages that look are in the way, or after a lost race in SQL. A cost above `max`
+   * waits for an empty window.
    */
   readonly waitMs: number;
 }

@@ -68,29 +68,31 @@ for (const [behaviour, run] of Object.entries(BOOKING_CASES)) {
 
   test(`gopher-lua: ${behaviour}`, async () => {
     const client = await RespClient.connect(miniredis().port);
-    const store = redisRateLimitStore((args) => client.call(...args), { prefix: tableName() });
+    const store = redisRateLimitStore((args) => client.call(...args), {
+      prefix: `{${tableName()}}`,
+    });
     await run(store).finally(() => client.close());
   }, { ignore: noMiniredis });
 }
 
+test("without a hash tag, book() declines for a function, which may choose the server by key", async () => {
+  const store: BookingStore = redisRateLimitStore(() => assert.fail("a command was sent"));
+  const windows = [windowOf("a", 1), windowOf("b", 1)];
+  assert.equal(await store.book!({ windows, messages: [IN_BOTH_WINDOWS] }), undefined);
+});
+
 test(
-  "on a cluster without a hash tag, book() declines after one call, and counts nothing",
+  "on a cluster without a hash tag, book() declines, and counts nothing",
   () =>
     withCluster(async (client) => {
-      let calls = 0;
-      const store: BookingStore = redisRateLimitStore(([command, ...args]) => {
-        calls++;
-        return client.call(command!, ...args);
-      });
+      const store: BookingStore = redisRateLimitStore(client);
       const booking = {
         windows: [windowOf("a", 1), windowOf("b", 1)],
         messages: [IN_BOTH_WINDOWS],
       };
 
       assert.equal(await store.book!(booking), undefined);
-      assert.equal(await store.book!(booking), undefined);
 
-      assert.equal(calls, 1);
       assert.deepEqual(await startsLeft(store, booking.windows), [1, 1]);
     }),
   { ignore: noRedis },
@@ -176,11 +178,13 @@ for (const { name, ignore, url, open } of databases) {
       const [{ executor, close }, table] = [await open(), tableName()];
       const rival = sqlRateLimitStore(executor, { table });
       const windows = [windowOf("total", 5), windowOf("ann", 1, 2), windowOf("bob", 5, 2)];
+      let bobWrites = 0;
       const overtaken: SqlExecutor = {
         dialect: executor.dialect,
         query: (sql, values) => executor.query(sql, values),
         transaction: (work) => executor.transaction(work),
         async execute(sql, values) {
+          if (values?.includes("bob")) bobWrites++;
           if (values?.includes("ann")) await rival.take("ann", { count: 1, ...windows[1]! });
           return await executor.execute(sql, values);
         },
@@ -197,6 +201,7 @@ for (const { name, ignore, url, open } of databases) {
         assert.deepEqual(refusals.map((refusal) => refusal?.window), [1, undefined]);
         // The total has counted the rival's start and bob's.
         assert.deepEqual(await startsLeft(rival, windows), [3, 0, 4]);
+        assert.equal(bobWrites, 1, "the message that was not in the race keeps its starts");
       } finally {
         await executor.execute(`DROP TABLE ${table}`);
         await close();
@@ -204,6 +209,34 @@ for (const { name, ignore, url, open } of databases) {
     },
     { ignore },
   );
+
+  test(`${name}: a lost race for a row that still has room repeats only that row`, async () => {
+    const [{ executor, close }, table] = [await open(), tableName()];
+    const rival = sqlRateLimitStore(executor, { table });
+    const windows = [windowOf("total", 5), windowOf("ann", 5, 2)];
+    const writes: unknown[] = [];
+    const overtaken: SqlExecutor = {
+      dialect: executor.dialect,
+      query: (sql, values) => executor.query(sql, values),
+      transaction: (work) => executor.transaction(work),
+      async execute(sql, values) {
+        writes.push(values?.find((value) => value === "total" || value === "ann"));
+        if (writes.length === 2) await rival.take("ann", { count: 1, ...windows[1]! });
+        return await executor.execute(sql, values);
+      },
+    };
+    try {
+      await rival.migrate();
+
+      await book(sqlRateLimitStore(overtaken, { table }), windows, [IN_BOTH_WINDOWS]);
+
+      assert.deepEqual(writes, ["total", "ann", "ann"]);
+      assert.deepEqual(await startsLeft(rival, windows), [4, 3]);
+    } finally {
+      await executor.execute(`DROP TABLE ${table}`);
+      await close();
+    }
+  }, { ignore });
 
   if (name !== "pg" && name !== "mysql2") continue;
 

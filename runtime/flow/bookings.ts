@@ -17,6 +17,7 @@ import { RoundTrip } from "../../internal/util/round_trip.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { type Candidate, type Charge, isAmple, type SharedCounter } from "./charges.ts";
 import { counterNameFor, type Refusal, type Refuse } from "./counters.ts";
+import { isLate } from "./lateness.ts";
 import { lookThenTake } from "./look_then_take.ts";
 import type { QuotaShares } from "./quota_shares.ts";
 import type { SharedLimit } from "./shared_limit.ts";
@@ -53,6 +54,8 @@ export class Bookings {
   readonly #waiting: Map<string | undefined, Request[]> = new Map();
   /** How often a job has been let start after only a look. See `MAX_LOOKS`. */
   readonly #lookCounts: WeakMap<ActiveDelivery, number> = new WeakMap();
+  /** When, by name, a void booking has counted a delivery. See `#withoutPaid`. */
+  readonly #paidAtMs: WeakMap<ActiveDelivery, Map<string, number>> = new WeakMap();
   /** Times the bookings that grant a start. */
   readonly #roundTrip: RoundTrip = new RoundTrip();
 
@@ -160,7 +163,9 @@ export class Bookings {
     const runsUnasked = isCostlyJob &&
       names.some(([{ turns }, name]) => turns?.isDueForCheck(active, name));
     const inherited = follows.find(({ obstacle }) => obstacle)?.obstacle;
-    const charges = runsUnasked || inherited ? [] : this.#chargesOf(active);
+    const charges = runsUnasked || inherited
+      ? []
+      : this.#withoutPaid(active, this.#chargesOf(active));
     const isScarce = charges.some((charge) => charge.cost > 0 && !isAmple(charge));
     const looksFirst = isCostlyJob && isScarce && (this.#lookCounts.get(active) ?? 0) < MAX_LOOKS;
     if (this.#shares && charges.length > 0) charges.push(...this.#shares.charges(readsOtherQueues));
@@ -173,13 +178,38 @@ export class Bookings {
     candidate.onlyLooks = runsUnasked || looksFirst || known !== undefined;
   }
 
+  /**
+   * A grant that is too late for a period of a second is still good for a daily quota, which may have
+   * no second start to give. Such a charge becomes a guard.
+   */
+  #withoutPaid(active: ActiveDelivery, charges: readonly Charge[]): Charge[] {
+    return charges.map((charge) => {
+      const ageMs = this.#clock.elapsed() -
+        (this.#paidAtMs.get(active)?.get(charge.name) ?? -Infinity);
+      return isLate(ageMs, charge.counter.limit.perMs)
+        ? charge
+        : { ...charge, cost: 0, knownWaitMs: 0 };
+    });
+  }
+
   /** Sets the obstacles of the candidates that may not start, and counts the others. */
   async #decide(all: readonly Candidate[]): Promise<void> {
     const candidates = all.filter(({ charges }) => charges.length > 0);
     if (candidates.length === 0) return;
-    if (this.#booker && await bookInOneCall(this.#booker, candidates)) return;
-    this.#booker = undefined;
-    await lookThenTake(candidates);
+    const calledAtMs = this.#clock.elapsed();
+    const voided = this.#booker && await bookInOneCall(this.#booker, candidates);
+    if (voided === undefined) {
+      this.#booker = undefined;
+      return await lookThenTake(candidates);
+    }
+    for (const candidate of voided) {
+      const { active, charges } = candidate;
+      const paidAtMs = this.#paidAtMs.get(active) ?? new Map<string, number>();
+      for (const { name, cost } of charges) if (cost > 0) paidAtMs.set(name, calledAtMs);
+      this.#paidAtMs.set(active, paidAtMs);
+      candidate.charges = this.#withoutPaid(active, charges);
+    }
+    if (voided.length > 0) await this.#decide(candidates);
   }
 
   async #answer({ onRefused, resolve }: Request, candidates: readonly Candidate[]): Promise<void> {
@@ -190,7 +220,10 @@ export class Bookings {
         active.chargePoint = "atUserCode";
         const lookCount = this.#lookCounts.get(active) ?? 0;
         if (charges.length > 0) this.#lookCounts.set(active, lookCount + 1);
-      } else for (const [{ turns }, name] of this.#namesOf(active)) turns?.forget(active, name);
+      } else {
+        this.#paidAtMs.delete(active);
+        for (const [{ turns }, name] of this.#namesOf(active)) turns?.forget(active, name);
+      }
     }
     resolve(candidates.filter(({ obstacle }) => !obstacle).map(({ active }) => active));
   }
@@ -203,15 +236,18 @@ export class Bookings {
   }
 }
 
-/** Like `lookThenTake`, in one atomic call. Returns false if the store cannot book. */
+/**
+ * Like `lookThenTake`, in one atomic call. If the answer comes too late, it decides nothing, and
+ * returns the candidates that were counted. Returns undefined if the store cannot book.
+ */
 async function bookInOneCall(
   booker: SharedLimit,
   candidates: readonly Candidate[],
-): Promise<boolean> {
+): Promise<Candidate[] | undefined> {
   const allCharges = candidates.flatMap(({ charges }) => charges);
   const windows = [...new Map(allCharges.map((charge) => [charge.name, charge])).values()];
   const indexByName = new Map(windows.map(({ name }, index) => [name, index]));
-  const result = await booker.book({
+  const timed = await booker.book({
     windows: windows.map(({ name, shareMax, counter: { limit } }) => (
       { name, max: shareMax ?? limit.max, perMs: limit.perMs, isKeyed: limit.key !== undefined }
     )),
@@ -221,7 +257,11 @@ async function bookInOneCall(
       follows: follows.map((other) => candidates.indexOf(other)).filter((index) => index >= 0),
     })),
   });
-  if (result === "declined") return false;
+  const result = timed?.answer;
+  if (result === "declined") return undefined;
+  if (timed?.isVoid) {
+    return candidates.filter(({ onlyLooks }, index) => !onlyLooks && !result!.refusals[index]);
+  }
   for (const [index, { counter, name }] of windows.entries()) {
     if (result) counter.store.remember(name, result.states[index]!);
   }
@@ -234,7 +274,7 @@ async function bookInOneCall(
     candidate.obstacle = follows.find(({ obstacle }) => obstacle)?.obstacle ??
       { charge: charge ?? charges[0]!, waitMs: () => refusal?.waitMs ?? 0 };
   }
-  return true;
+  return [];
 }
 
 /** A batch keeps the order of a partition or key, so a member follows the last one of each. */

@@ -76,6 +76,12 @@ interface LastAnswer extends Pick<PausedGrant, "left" | "unused"> {
 /** `max` is the limit's by default. */
 type TakeRequest = Pick<RateLimitRequest, "count" | "whole"> & { readonly max?: number };
 
+interface Timed<Answer> {
+  readonly answer: Answer;
+  /** True if the answer grants starts, but comes too late for this limit's period. */
+  readonly isVoid: boolean;
+}
+
 /** Whether a cost fits under a name. */
 export interface Room {
   /** The starts that are left, or 0 if they are fewer than the cost. */
@@ -202,7 +208,7 @@ export class SharedLimit {
   }
 
   /** Books in the limit's store. Returns undefined if there is no answer. */
-  book(booking: Booking): Promise<BookingResult | "declined" | undefined> {
+  book(booking: Booking): Promise<Timed<BookingResult | "declined"> | undefined> {
     return this.#call(
       async (signal) => await this.#store.book!(booking, signal) ?? "declined",
       (result) =>
@@ -244,11 +250,12 @@ export class SharedLimit {
     this.#env.pausing(write.catch((error) => this.#recordFailure(error)));
   }
 
-  #ask(name: string, request: TakeRequest): Promise<PausedGrant | undefined> {
+  /** Calls `take`, and again if a grant comes too late to use. */
+  async #ask(name: string, request: TakeRequest): Promise<PausedGrant | undefined> {
     const { max } = this.#limit;
     // A spare start may be used late, so it counts for that much longer.
     const perMs = this.#limit.perMs + (this.spares?.lifetimeMs ?? 0);
-    return this.#call(async (signal): Promise<PausedGrant> => {
+    const timed = await this.#call(async (signal): Promise<PausedGrant> => {
       const grant = await this.#store.take(name, { max, ...request, perMs, signal });
       const numbers = [grant.taken, grant.left, grant.waitMs];
       if (numbers.every((value) => Number.isFinite(value) && value >= 0)) return grant;
@@ -256,16 +263,14 @@ export class SharedLimit {
         "take() must return non-negative numbers for 'taken', 'left' and 'waitMs'",
       );
     }, ({ taken }) => taken > 0);
+    return timed?.isVoid ? await this.#ask(name, request) : timed?.answer;
   }
 
-  /**
-   * Calls the store, and again if a grant comes too late to use. Returns undefined if the store
-   * fails or backs off, or if no worker waits for the answer.
-   */
+  /** Returns undefined if the store fails or backs off, or if no worker waits for the answer. */
   async #call<Answer>(
     send: (signal: AbortSignal) => Promise<Answer>,
     isGrant: (answer: Answer) => boolean,
-  ): Promise<Answer | undefined> {
+  ): Promise<Timed<Answer> | undefined> {
     const { clock } = this.#env;
     const noWorkersSignal = this.#env.noWorkersSignal();
     if (noWorkersSignal.aborted || this.backOffMs > 0) return undefined;
@@ -289,7 +294,7 @@ export class SharedLimit {
       const durationMs = nowMs - calledAtMs;
       if (hasGranted || usualMs === undefined) this.#callTimes.record(calledAtMs, nowMs);
       const isVoid = hasGranted && isLate(durationMs - (usualMs ?? durationMs), this.#limit.perMs);
-      return isVoid ? this.#call(send, isGrant) : answer;
+      return { answer, isVoid };
     } catch (error) {
       if (!noWorkersSignal.aborted) this.#recordFailure(error);
       return undefined;

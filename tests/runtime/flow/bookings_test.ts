@@ -104,6 +104,30 @@ test("while bookings fail, nothing starts, the worker backs off, and no attempt 
     assert.deepEqual(fleet.runs.map(({ attempt }) => attempt), [1, 1, 1, 1]);
   }));
 
+test("a booking that is too late for a short period does not waste a daily quota", () =>
+  withFleet(async (fleet) => {
+    const { store: punctual } = distantStore(fleet, "built-in", 2);
+    let bookCount = 0;
+    const store: BookingStore = {
+      ...punctual,
+      async book(booking) {
+        const isHeldUp = ++bookCount % 5 === 0;
+        const result = await punctual.book!(booking);
+        if (isHeldUp) await fleet.clock.sleep(400);
+        return result;
+      },
+    };
+    const rateLimit = [
+      { name: "all", max: 5, perMs: 1_000, store },
+      { name: "each", max: 1, perMs: 86_400_000, key, store },
+    ];
+    await fleet.publish(50, (n) => ({ key: `customer-${n % 40}`, ms: 0 }));
+    startWorkers(fleet, 2, { concurrency: 10, rateLimit });
+    await fleet.clock.advance(60_000);
+    assert.equal(new Set(fleet.runs.map(({ key }) => key)).size, 40);
+    assert.equal(fleet.runs.length, 40);
+  }));
+
 for (const kind of STORE_KINDS) {
   test(`customers over their quota cause no excess starts of the total in a ${kind} store`, () =>
     withFleet(async (fleet) => {

@@ -9,8 +9,9 @@
  * - Both sides use their default commit strategy. kafkajs reads all partitions concurrently, with
  *   `maxWaitTimeInMs: 500`. It handles only one message per partition at a time, so the "order by
  *   key" row compares 50 handlers with three.
- * - With empty handlers, the ratios of individual rounds range from 0.5 to 1.1. The worker's extra
- *   time goes to validation, the context, a timeout and settlement for each record.
+ * - With empty handlers, the worker's extra time goes to validation, the context, a timeout and
+ *   settlement for each record. The clock starts at the first handler, when the first fetch is
+ *   already decoded, so these rows need a backlog of many fetches.
  *
  * @module
  */
@@ -30,7 +31,7 @@ import {
 import { platform, ratioInTurn, report } from "../support/measure.ts";
 import { roundsAndJobs } from "../support/rounds.ts";
 
-const [ROUNDS, MESSAGE_COUNT] = roundsAndJobs(3, 20_000);
+const [ROUNDS, MESSAGE_COUNT] = roundsAndJobs(3, 150_000);
 
 // A Kafka client connects to the address that the broker advertises. The broker therefore gets a
 // second listener that advertises the proxy, so that a proxied client does not bypass it.
@@ -38,7 +39,7 @@ const listenerPort = await freePort();
 const proxy = await atDistance(listenerPort);
 const broker = await startKafka({ proxied: { port: listenerPort, proxyPort: proxy.port } });
 const baseLoad: KafkaLoad = { port: broker.port, count: MESSAGE_COUNT, batch: 100, partitions: 3 };
-const produceLoad: KafkaLoad = { ...baseLoad, count: Math.ceil(MESSAGE_COUNT / 2) };
+const produceLoad: KafkaLoad = { ...baseLoad, count: Math.ceil(MESSAGE_COUNT / 15) };
 const emptyHandlers: Backlog = {
   ...baseLoad,
   topic: await createFilledTopic(baseLoad),
@@ -46,7 +47,7 @@ const emptyHandlers: Backlog = {
 };
 const slowHandlers: Backlog = {
   ...emptyHandlers,
-  count: Math.ceil(MESSAGE_COUNT / 10),
+  count: Math.ceil(MESSAGE_COUNT / 75),
   handlerMs: 5,
 };
 
@@ -77,6 +78,14 @@ const proxiedConsume: Backlog = { ...emptyHandlers, port: proxy.port };
 report(
   `worker, empty handlers / kafkajs eachMessage, ${AWAY}`,
   await ratioInTurn(ROUNDS, () => consumeOurs(proxiedConsume), () => consumeBare(proxiedConsume)),
+);
+const compressed: Backlog = {
+  ...proxiedConsume,
+  topic: await createFilledTopic({ ...baseLoad, gzip: true }),
+};
+report(
+  `worker, empty handlers, gzip / kafkajs eachMessage, ${AWAY}`,
+  await ratioInTurn(ROUNDS, () => consumeOurs(compressed), () => consumeBare(compressed)),
 );
 // Compares our worker with and without latency. The 10 passed to `consumeOurs` is the concurrency.
 const tenPartitionLoad: Backlog = {

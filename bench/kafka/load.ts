@@ -22,6 +22,8 @@ export interface KafkaLoad {
   readonly partitions: number;
   /** If true, kafkajs fills all partitions equally instead of partitioning by key. */
   readonly evenly?: boolean;
+  /** If true, kafkajs compresses each batch with gzip, so that a fetch holds many more records. */
+  readonly gzip?: boolean;
 }
 
 /** A round for a consumer: a new consumer group reads the first `count` messages of `topic`. */
@@ -109,6 +111,7 @@ async function fillTopic(load: KafkaLoad, topic: string): Promise<number> {
   const sendBatch = (firstIndex: number, length: number): Promise<unknown> =>
     producer.send({
       topic,
+      ...(load.gzip && { compression: kafkajs.CompressionTypes.GZIP }),
       messages: Array.from({ length }, (_, n) => ({
         ...createRecord(`${(firstIndex + n) % DISTINCT_KEYS}`),
         ...(load.evenly && { partition: (firstIndex + n) % load.partitions }),

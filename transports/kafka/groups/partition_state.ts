@@ -35,8 +35,11 @@ export interface BatchWithPartitionState extends ReceivedBatch {
 export interface PartitionState extends TopicPartition {
   /** Only the topic and the partition number, without the rest of this state. */
   readonly id: TopicPartition;
-  /** The fetched records that wait to be delivered, in offset order. */
-  readonly waiting: IncomingRecord[];
+  /**
+   * The fetched records that wait to be delivered, newest first, so that `pop` takes the next one.
+   * On V8, `shift` moves every element of an array as long as a compressed fetch.
+   */
+  waiting: IncomingRecord[];
   /** The next offset to fetch. Undefined until the first fetch returns. */
   position: bigint | undefined;
   /** The offset last offered for a commit, so that skipped offsets are not reported twice. */
@@ -80,7 +83,7 @@ export interface Progress {
  * it returns the fetch position, which is also past any trailing offsets that need no handling.
  */
 export function lowestUnsettled({ waiting, open, position }: PartitionState): bigint | undefined {
-  let lowest = waiting[0]?.offset ?? position;
+  let lowest = waiting.at(-1)?.offset ?? position;
   for (const { records } of open) if (records[0]!.offset < lowest!) lowest = records[0]!.offset;
   return lowest;
 }
@@ -95,10 +98,8 @@ export function settledRangesFrom(
 ): OffsetRange[] {
   if (progress.highest < offset) return [];
   const unsettledOffsets = new Set(open.map(({ records }) => records[0]!.offset));
-  for (const record of waiting) {
-    if (record.offset > progress.highest) break;
-    unsettledOffsets.add(record.offset);
-  }
+  const lastAhead = waiting.findLastIndex((record) => record.offset > progress.highest);
+  for (const record of waiting.slice(lastAhead + 1)) unsettledOffsets.add(record.offset);
   const ranges: [bigint, bigint][] = [];
   let range: [bigint, bigint] | undefined;
   for (const deliveredOffset of progress.uncommitted) {
@@ -119,7 +120,7 @@ export function countSettledFrom(
 ): number {
   if (progress.highest < offset) return 0;
   // A delivered record is settled unless it is still open or was rewound.
-  const rewound = waiting.filter((record) => !isNew(progress, record));
+  const rewound = waiting.slice(waiting.findLastIndex((record) => isNew(progress, record)) + 1);
   return progress.uncommitted.filter((other) => other >= offset).length - open.length -
     rewound.length;
 }
@@ -145,12 +146,11 @@ export function newProgress(): Progress {
 }
 
 export function newState(topic: string, partition: number): PartitionState {
-  const waiting: IncomingRecord[] = [];
   return {
     topic,
     partition,
     id: { topic, partition },
-    waiting,
+    waiting: [],
     position: undefined,
     settled: undefined,
     hasFetchedSinceJoin: true,

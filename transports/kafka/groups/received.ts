@@ -211,7 +211,7 @@ export class ReceivedRecords {
       if (note !== undefined) tenure.inherit(offset, note, notes!.holder, size);
       this.#mayHaveSuspects ||= tenure.hasSuspectsFrom(offset);
       // Drop the already fetched records that the note lists as settled.
-      for (const record of tenure.unsettled(state.waiting.splice(0))) state.waiting.push(record);
+      state.waiting = tenure.unsettled(state.waiting.toReversed()).toReversed();
       this.#resumePartition(state);
     }
   }
@@ -266,7 +266,7 @@ export class ReceivedRecords {
       ? records
       : records.filter(({ offset }) => offset >= position);
     if (position === undefined || nextOffset > position) state.position = nextOffset;
-    for (const record of state.tenure?.unsettled(unseen) ?? unseen) state.waiting.push(record);
+    state.waiting = (state.tenure?.unsettled(unseen) ?? unseen).toReversed().concat(state.waiting);
     // Fetch again once half of these records have been delivered.
     if (unseen.length > 0) state.resumeThreshold = unseen.length >> 1;
     if (unseen.length > 0 && this.#prepareDelivery(state)) this.#events.available();
@@ -310,12 +310,12 @@ export class ReceivedRecords {
       state.tenure?.hasSuspectsFrom(lowestUnsettled(state) ?? 0n)
     );
     return this.#rotation.find((state) =>
-      this.#hasUnblockedRecord(state) && state.tenure!.crashesOf(state.waiting[0]!.offset) > 0
+      this.#hasUnblockedRecord(state) && state.tenure!.crashesOf(state.waiting.at(-1)!.offset) > 0
     );
   }
 
   #deliverNext(state: PartitionState): ReceivedBatch {
-    const record = state.waiting.shift()!;
+    const record = state.waiting.pop()!;
     const { id: partition, progress } = state;
     const batch = { partition, records: [record], lost: false, delivery: undefined, state };
     state.open.push(batch);
@@ -332,8 +332,8 @@ export class ReceivedRecords {
   extend(batch: ReceivedBatch, max: number, accepts: (record: IncomingRecord) => boolean): void {
     const { state, records } = batch as BatchWithPartitionState;
     if (!state.open.includes(batch as BatchWithPartitionState)) return;
-    while (records.length < max && state.waiting[0] !== undefined && accepts(state.waiting[0])) {
-      records.push(state.waiting.shift()!);
+    while (records.length < max && state.waiting.length > 0 && accepts(state.waiting.at(-1)!)) {
+      records.push(state.waiting.pop()!);
     }
     this.#resumeFetchingIfRoom(state);
   }
@@ -384,8 +384,8 @@ export class ReceivedRecords {
   rewind(batch: ReceivedBatch): void {
     const { state, records } = batch as BatchWithPartitionState;
     if (!removeOpen(batch)) return;
-    const insertAt = state.waiting.findIndex(({ offset }) => offset > records[0]!.offset);
-    state.waiting.splice(insertAt < 0 ? state.waiting.length : insertAt, 0, ...records);
+    const insertAt = state.waiting.findLastIndex(({ offset }) => offset > records[0]!.offset) + 1;
+    state.waiting.splice(insertAt, 0, ...records.toReversed());
     this.#resumePartition(state);
   }
 
@@ -518,7 +518,7 @@ export class ReceivedRecords {
   #prepareDelivery(state: PartitionState): boolean {
     if (!this.#hasUnblockedRecord(state)) return false;
     const { tenure, waiting } = state;
-    if (tenure === undefined || tenure.allows(waiting[0]!.offset)) return true;
+    if (tenure === undefined || tenure.allows(waiting.at(-1)!.offset)) return true;
     if (!tenure.isRead || this.#hasResigned) return false;
     return this.#requestNote(tenure, waiting);
   }
@@ -526,8 +526,8 @@ export class ReceivedRecords {
   /** Requests a commit that notes the next records. Returns true if they need not wait for it. */
   #requestNote(tenure: Tenure, waiting: readonly IncomingRecord[]): boolean {
     const { parallel, notes } = this.#commitWindow!;
-    const last = waiting[Math.min(waiting.length, parallel ? RECORDS_NOTED_PER_COMMIT : 1) - 1]!;
-    const needsCommit = tenure.request(waiting[0]!.offset, last.offset);
+    const last = waiting.at(parallel ? -RECORDS_NOTED_PER_COMMIT : -1) ?? waiting[0]!;
+    const needsCommit = tenure.request(waiting.at(-1)!.offset, last.offset);
     // A broker may accept no commit metadata. The records are then delivered without a note.
     if (notes!.maxLength === 0) tenure.allow();
     else if (needsCommit) notes!.commitNote();
@@ -536,7 +536,7 @@ export class ReceivedRecords {
 
   /** Returns true if a record is waiting, and no in-flight record or full window blocks it. */
   #hasUnblockedRecord({ waiting, open, progress }: PartitionState): boolean {
-    const record = waiting[0];
+    const record = waiting.at(-1);
     if (record === undefined || this.#isStopped) return false;
     const window = this.#commitWindow;
     if (open.length > 0 && !window?.parallel) return false;

@@ -6,6 +6,8 @@
  * Also tests the commit of _skipped offsets_, which need no handling, such as those of aborted
  * records. The buffer _withdraws_ that commit by marking its batch as `lost`, so it is not sent.
  *
+ * The last tests check that records leave the buffer in offset order.
+ *
  * @module
  * @level unit
  */
@@ -125,3 +127,40 @@ for (const { what, act, isWithdrawn } of AFTER_SKIP) {
     assert.equal(skipped.lost, isWithdrawn);
   });
 }
+
+/** Returns a buffer that allows several records in flight, after fetches of 0 to 2 and of 3 to 5. */
+function bufferAfterTwoFetches(): ReceivedRecords {
+  const events = { available() {}, lost() {}, skippedOffsets() {} };
+  const window = { size: 100, parallel: true, droppedUncommitted() {} };
+  const buffer = new ReceivedRecords(events, true, window);
+  buffer.assigned("me", [PARTITION]);
+  buffer.addRecords(PARTITION, [0n, 1n, 2n].map(record), 3n);
+  buffer.addRecords(PARTITION, [3n, 4n, 5n].map(record), 6n);
+  return buffer;
+}
+
+function takeOffsets(buffer: ReceivedRecords): bigint[] {
+  return buffer.take(Infinity).map(({ records }) => records[0]!.offset);
+}
+
+test("a rewound batch of several records is delivered again in offset order", () => {
+  const buffer = bufferAfterTwoFetches();
+  const batch = buffer.next()!;
+  buffer.extend(batch, 4, () => true);
+  assert.deepEqual(batch.records.map(({ offset }) => offset), [0n, 1n, 2n, 3n]);
+
+  buffer.rewind(batch);
+  assert.deepEqual(takeOffsets(buffer), [0n, 1n, 2n, 3n, 4n, 5n]);
+});
+
+test("rewound records precede new ones, and no commit passes the oldest", () => {
+  const buffer = bufferAfterTwoFetches();
+  const [first, second, third, fourth] = buffer.take(4);
+  buffer.rewind(second!);
+  buffer.rewind(fourth!);
+  buffer.done(first!);
+  buffer.done(third!);
+
+  assert.deepEqual(buffer.dueCommits().map(({ commit }) => commit.offset), [1n]);
+  assert.deepEqual(takeOffsets(buffer), [1n, 3n, 4n, 5n]);
+});

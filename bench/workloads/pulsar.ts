@@ -5,8 +5,8 @@
  * On Pulsar with 50 handlers, the broker is the bottleneck for both sides. The broker and the proxy
  * nearly saturate both cores, so a client's CPU use slows them down. The worker uses about twice as
  * much CPU as the bare loop. The worker's receiver queue also holds 50 messages rather than 250, so
- * that few messages are stuck behind a long job. The argument `pulsar_stand_in` selects a fake
- * broker that leaves the cores free.
+ * that few messages are stuck behind a long job. The argument `pulsar_equal_queues` gives both sides
+ * 250, and `pulsar_stand_in` selects a fake broker that leaves the cores free.
  *
  * @module
  */
@@ -14,7 +14,7 @@
 import { Buffer } from "node:buffer";
 import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
-import { pulsar } from "@bq/pulsar";
+import { pulsar, type PulsarOptions } from "@bq/pulsar";
 import { startPulsar } from "../../tests/fixtures/brokers/mod.ts";
 import { platformPath } from "../../tests/fixtures/harness.ts";
 import { callAdminApi, topicPath } from "../../tests/transports/pulsar/peer.ts";
@@ -32,7 +32,7 @@ import {
 import { TEN_WAITING_HANDLERS } from "./meter.ts";
 
 /** Starts the broker behind a proxy that adds latency, and returns the two sides to compare. */
-export async function start(): Promise<Contest> {
+export async function start(options: PulsarOptions = {}): Promise<Contest> {
   const broker = await startPulsar();
   const createBacklog = async (count: number): Promise<string> => {
     const topic = `bench-${crypto.randomUUID()}`;
@@ -43,7 +43,12 @@ export async function start(): Promise<Contest> {
   const topicsByWorkload: Record<string, Promise<string>> = {};
   const topicFor = ({ title, count }: Round): Promise<string> =>
     topicsByWorkload[title] ??= createBacklog(count);
-  return await createContest(broker, topicFor);
+  return await createContest(broker, topicFor, options);
+}
+
+/** Like `start`, but the worker's receiver queue is as large as the plain client's. */
+export function startWithEqualQueues(): Promise<Contest> {
+  return start({ receiverQueueSize: PREFETCH });
 }
 
 /**
@@ -59,6 +64,7 @@ export async function startStandIn(): Promise<Contest> {
 async function createContest(
   broker: Listener,
   topicFor: (round: Round) => Promise<string>,
+  options: PulsarOptions = {},
 ): Promise<Contest> {
   const proxy = await atDistance(broker.port);
   const url = `ws://127.0.0.1:${proxy.port}`;
@@ -68,7 +74,7 @@ async function createContest(
     extraWorkloads: [TEN_WAITING_HANDLERS],
     async ours(round) {
       await runOurWorker(
-        pulsar({ url, subscription: crypto.randomUUID() }),
+        pulsar({ ...options, url, subscription: crypto.randomUUID() }),
         await topicFor(round),
         round,
       );

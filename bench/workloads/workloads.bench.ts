@@ -42,6 +42,7 @@ const BROKERS: Readonly<Record<string, () => Promise<{ start(): Promise<Contest>
   kafka: () => import("./kafka.ts"),
   artemis: () => import("./artemis.ts"),
   pulsar: () => import("./pulsar.ts"),
+  pulsar_equal_queues: async () => ({ start: (await import("./pulsar.ts")).startWithEqualQueues }),
   pulsar_stand_in: async () => ({ start: (await import("./pulsar.ts")).startStandIn }),
   sqs: () => import("./sqs.ts"),
   service_bus: () => import("./service_bus.ts"),

@@ -4,6 +4,7 @@
  *
  * A _burst_ is the acknowledgements of one event-loop turn. Deno cannot turn off Nagle's algorithm,
  * so there the consumer sends a ping before and after each burst. Bun and Node add no such pings.
+ * Nor does Deno while the service owes more messages than the consumer holds.
  * On every platform, `roundTrip()` and `close()` wait for the answer to their own ping.
  *
  * @module
@@ -45,6 +46,11 @@ class RecordingSocket extends EventTarget {
 
   answerPing(): void {
     this.dispatchEvent(new MessageEvent("message", { data: '{"endOfTopic":false}' }));
+  }
+
+  sendMessage(): void {
+    const data = JSON.stringify({ messageId: MESSAGE.id, payload: "", properties: {} });
+    this.dispatchEvent(new MessageEvent("message", { data }));
   }
 
   close(): void {
@@ -93,9 +99,10 @@ for (const { calls, onDeno } of BURSTS) {
   const expected = IS_DENO ? onDeno : calls;
   consumerTest(
     `each event-loop turn that calls '${calls}' sends '${expected}'`,
-    async (consumer, { sent }) => {
+    async (consumer, socket) => {
       for (let turn = 0; turn < 2; turn++) {
         for (const call of calls.split(" ")) {
+          if (call !== "permit") socket.sendMessage();
           if (call === "permit") consumer.permit(1);
           else if (call === "ack") consumer.acknowledge(MESSAGE);
           else consumer.negativeAcknowledge(MESSAGE);
@@ -104,7 +111,40 @@ for (const { calls, onDeno } of BURSTS) {
         }
         await nextTurn();
       }
-      assert.equal(sent.join(" "), `${expected} ${expected}`);
+      assert.equal(socket.sent.join(" "), `${expected} ${expected}`);
+    },
+  );
+}
+
+// Two messages arrive and one is acknowledged, so the consumer holds one.
+const SERVICES = [
+  { what: "owes two messages", permits: 4, hasAnswered: true, onDeno: "ack" },
+  { what: "owes one message", permits: 3, hasAnswered: true, onDeno: "ping ack ping" },
+  {
+    what: "may not have read the permits",
+    permits: 4,
+    hasAnswered: false,
+    onDeno: "ping ack ping",
+  },
+];
+
+for (const { what, permits, hasAnswered, onDeno } of SERVICES) {
+  const expected = IS_DENO ? onDeno : "ack";
+  consumerTest(
+    `a consumer that holds one message sends '${expected}' if the service ${what}`,
+    async (consumer, socket) => {
+      consumer.permit(permits);
+      void consumer.roundTrip();
+      // The ping's answer does not show that the service has read these later permits.
+      consumer.permit(10);
+      if (hasAnswered) socket.answerPing();
+      socket.sendMessage();
+      socket.sendMessage();
+      socket.sent.length = 0;
+
+      consumer.acknowledge(MESSAGE);
+      await nextTurn();
+      assert.equal(socket.sent.join(" "), expected);
     },
   );
 }
@@ -112,6 +152,7 @@ for (const { calls, onDeno } of BURSTS) {
 consumerTest(
   "roundTrip() resolves only when its own ping is answered",
   async (consumer, socket) => {
+    socket.sendMessage();
     consumer.acknowledge(MESSAGE);
     await nextTurn();
     let hasResolved = false;
@@ -128,17 +169,19 @@ consumerTest(
   },
 );
 
-consumerTest("a consumer sends no ping after destroy()", async (consumer, { sent }) => {
+consumerTest("a consumer sends no ping after destroy()", async (consumer, socket) => {
+  socket.sendMessage();
   consumer.acknowledge(MESSAGE);
   consumer.destroy();
   await nextTurn();
-  assert.equal(sent.at(-1), "ack");
+  assert.equal(socket.sent.at(-1), "ack");
 });
 
 consumerTest(
   "close() keeps the socket open until a paused WebSocket service has had time to flush",
   async (consumer, socket, clock) => {
     const countPings = () => socket.sent.filter((type) => type === "ping").length;
+    socket.sendMessage();
     consumer.acknowledge(MESSAGE);
     void consumer.close();
     await nextTurn();

@@ -26,7 +26,7 @@ export class NagleGuard {
     this.#sendPing = sendPing;
   }
 
-  /** Must be called before each acknowledgement is sent, including a negative one. */
+  /** Call this before sending an acknowledgement, positive or negative, that needs a reply. */
   beforeAcknowledgement(): void {
     if (this.#isInBurst) return;
     this.#isInBurst = true;

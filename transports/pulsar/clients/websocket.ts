@@ -216,6 +216,8 @@ class WebSocketConsumer implements Consumer {
   #lastAcknowledgedAtMs = -Infinity;
   /** The number of delivered messages that await a positive or negative acknowledgement. */
   #unsettledCount = 0;
+  /** How many permits in total the service had read when it last answered a ping. */
+  #confirmedPermits = 0;
 
   constructor(name: string, setup: ConsumerSetup, clock: Clock) {
     this.name = name;
@@ -299,15 +301,13 @@ class WebSocketConsumer implements Consumer {
   }
 
   acknowledge({ id }: PulsarReceived): void {
-    this.#unsettledCount--;
-    this.#nagleGuard?.beforeAcknowledgement();
+    this.#beforeAcknowledgement();
     this.#socket.send(JSON.stringify({ messageId: id }));
     this.#lastAcknowledgedAtMs = this.#clock.elapsed();
   }
 
   negativeAcknowledge({ id }: PulsarReceived): void {
-    this.#unsettledCount--;
-    this.#nagleGuard?.beforeAcknowledgement();
+    this.#beforeAcknowledgement();
     this.#socket.send(JSON.stringify({ type: "negativeAcknowledge", messageId: id }));
   }
 
@@ -336,8 +336,19 @@ class WebSocketConsumer implements Consumer {
     this.#socket.destroy();
   }
 
-  #ping(onAnswer: () => void = () => {}): void {
-    this.#pendingPings.push(onAnswer);
+  #beforeAcknowledgement(): void {
+    this.#unsettledCount--;
+    // A service that is behind needs no pings, because the messages that it owes carry TCP's ACKs.
+    const owedCount = this.#confirmedPermits - this.messages;
+    if (owedCount <= this.#unsettledCount) this.#nagleGuard?.beforeAcknowledgement();
+  }
+
+  #ping(onAnswer?: () => void): void {
+    const sentPermits = this.permits + this.messages;
+    this.#pendingPings.push(() => {
+      this.#confirmedPermits = sentPermits;
+      onAnswer?.();
+    });
     this.#socket.send(PING);
   }
 

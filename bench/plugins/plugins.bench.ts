@@ -10,7 +10,10 @@
  * - `outbox`: writing messages to an outbox table, one per transaction.
  *
  * Ratios are calculated within a round, after one warm-up round. CPU time covers all threads of the
- * client's process. The outbox runs without a relay.
+ * client's process. _Promoted_ bytes are those that reach V8's old generation, where they cost more
+ * to collect. The workers' queues are filled by this process too, which raises that figure: V8 sees
+ * the objects of a large `publishMany` survive, and then allocates their kind in the old generation.
+ * The outbox runs without a relay.
  *
  * With ten handlers that wait, each message occupies a handler slot for one round trip on both
  * sides. Our worker claims the id, and BullMQ without plugins fetches its next job. Our worker also
@@ -83,10 +86,12 @@ async function runTable(
       if (round > 0) results.push({ ...result, title, ratio: result.rate / baseline.rate });
     }
   }
-  console.log(`${name} on ${platform}, ${AWAY}: times as fast, messages a second, µs of CPU`);
+  console.log(
+    `${name} on ${platform}, ${AWAY}: times as fast, messages a second, µs of CPU, bytes promoted`,
+  );
   for (const title of Object.keys(rows)) {
     const samples = results.filter((figure) => figure.title === title);
-    const cells = (["ratio", "rate", "cpuUs"] as const).map((field) =>
+    const cells = (["ratio", "rate", "cpuUs", "promotedBytes"] as const).map((field) =>
       median(samples.map((figure) => figure[field])).toFixed(field === "ratio" ? 2 : 0).padStart(8)
     );
     console.log(title.padEnd(32) + cells.join(""));

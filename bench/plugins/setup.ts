@@ -10,8 +10,10 @@ import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { otel } from "@bq/core/otel";
 import { redis } from "@bq/redis";
 import process from "node:process";
+import { getHeapSpaceStatistics } from "node:v8";
 import { z } from "zod";
 import { dataOf, perSecond, URN } from "../support/load.ts";
+import { platform } from "../support/measure.ts";
 import { startTelemetry } from "./telemetry.ts";
 
 /** The number of concurrent handlers, or of concurrent publishes. */
@@ -38,6 +40,8 @@ export interface Measurement {
   readonly rate: number;
   /** This process's CPU time per message, summed over all its threads, in microseconds. */
   readonly cpuUs: number;
+  /** The bytes per message that reach V8's old generation. `NaN` on Bun, which has another engine. */
+  readonly promotedBytes: number;
 }
 
 /** The sample payload. It has two personal fields, and takes about 1 KB with its envelope. */
@@ -82,10 +86,29 @@ export function createClient(port: number, { traced, idempotency, encrypted }: S
   return bq;
 }
 
+function oldGenerationBytes(): number {
+  if (platform === "bun") return NaN;
+  return getHeapSpaceStatistics().find((space) => space.space_name === "old_space")!
+    .space_used_size;
+}
+
 /** Times `work`, which must process `count` messages. */
 export async function measure(count: number, work: () => Promise<unknown>): Promise<Measurement> {
   const [startMs, cpuAtStart] = [performance.now(), process.cpuUsage()];
-  await work();
+  let [grownBytes, lastBytes] = [0, oldGenerationBytes()];
+  // A full collection shrinks the old generation, so only its increases are added up.
+  const sampleHeap = (): void => {
+    const bytes = oldGenerationBytes();
+    grownBytes += Math.max(0, bytes - lastBytes);
+    lastBytes = bytes;
+  };
+  const sampler = setInterval(sampleHeap, 20);
+  await work().finally(() => clearInterval(sampler));
+  sampleHeap();
   const { user, system } = process.cpuUsage(cpuAtStart);
-  return { rate: perSecond(count, performance.now() - startMs), cpuUs: (user + system) / count };
+  return {
+    rate: perSecond(count, performance.now() - startMs),
+    cpuUs: (user + system) / count,
+    promotedBytes: grownBytes / count,
+  };
 }

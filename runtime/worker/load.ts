@@ -43,7 +43,7 @@ export interface Load {
 
 /** The parts of a `DeliveryManager` that a snapshot reads. */
 export interface LoadParts {
-  readonly active: ReadonlyMap<Delivery, ActiveDelivery>;
+  readonly active: () => ReadonlyMap<Delivery, ActiveDelivery>;
   readonly slots: HandlerSlots;
   readonly order: Order;
   readonly settler: Settler;
@@ -62,7 +62,7 @@ export function measureLoad(env: DeliveryEnvironment, parts: LoadParts): Load {
   let progressAtMs = -Infinity;
   const counts = { inFlight: 0, delayedLocally: 0 };
   const stallReasons = new Set<StallReason | undefined>();
-  for (const active of parts.active.values()) {
+  for (const active of parts.active().values()) {
     // `wait` is set while the delivery waits. It names the counter and stall reason that apply.
     const { wait } = active;
     if (wait || active.isAtWork) counts[wait?.countsAs ?? "inFlight"]++;
@@ -102,7 +102,9 @@ function findMainObstacle(
   if (stallReasons.has("rateLimit") || gate.allowance === 0) return "rateLimit";
   // `isPostponed`: the worker has requeued a suspect, and receives nothing for now.
   const { hasOrAwaitsTurn, isPostponed, excludesOthers } = isolation;
-  if ((hasOrAwaitsTurn && parts.active.size > 0) || isPostponed || excludesOthers) return "suspect";
+  if ((hasOrAwaitsTurn && parts.active().size > 0) || isPostponed || excludesOthers) {
+    return "suspect";
+  }
   if (window.isAtRetryLimit) return "retriesWaiting";
   const permitObstacle = backlog.permits?.obstacle;
   if (permitObstacle) return permitObstacle;

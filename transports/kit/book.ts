@@ -12,6 +12,7 @@ import { messageOf } from "../../core/thrown.ts";
 import type { Book, BookEntry } from "./driver.ts";
 import { markCopyDeadline } from "./full_queue_checks.ts";
 import { closedError, isTooLargeError } from "./rules.ts";
+import { renewIfDue } from "../../internal/util/renew_map.ts";
 import { firstOf, withTimeout } from "../../internal/util/timeouts.ts";
 import type { Delivery, PublishOutcome, SubscribeOptions } from "./transport.ts";
 
@@ -21,9 +22,6 @@ import type { Delivery, PublishOutcome, SubscribeOptions } from "./transport.ts"
  * write needs some of that time.
  */
 const WRITE_TIMEOUT_MS = 20_000;
-
-/** `enter` replaces an empty `unsettled` map once this many deliveries have passed through it. */
-const DELIVERIES_BEFORE_NEW_MAP = 32;
 
 interface NumberedEntry<Handle> extends BookEntry<Handle> {
   /** Order of arrival. The map's order can differ, because a failed write reinserts its entry. */
@@ -55,8 +53,6 @@ export class DeliveryBook<Handle> implements Book<Handle> {
   readonly #stopController: AbortController = new AbortController();
   readonly #endController: AbortController = new AbortController();
   #nextSerial = 0;
-  /** The value of `#nextSerial` when the current `unsettled` map was created. */
-  #serialAtMapCreation = 0;
   #pendingWorkCount = 0;
   #wakeIdleWaiter: (() => void) | undefined;
 
@@ -99,15 +95,7 @@ export class DeliveryBook<Handle> implements Book<Handle> {
   }
 
   enter(delivery: Delivery, handle: Handle): Delivery {
-    // V8 retains the deleted entries of a long-lived Map until a full garbage collection. Replacing
-    // the map regularly lowers the peak memory of the redrive benchmark by 20 MB.
-    if (
-      this.unsettled.size === 0 &&
-      this.#nextSerial - this.#serialAtMapCreation >= DELIVERIES_BEFORE_NEW_MAP
-    ) {
-      this.unsettled = new Map();
-      this.#serialAtMapCreation = this.#nextSerial;
-    }
+    this.unsettled = renewIfDue(this.unsettled, this.#nextSerial);
     const entry: NumberedEntry<Handle> = { delivery, handle, serial: this.#nextSerial++ };
     this.unsettled.set(delivery, entry);
     return delivery;

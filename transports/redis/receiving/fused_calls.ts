@@ -47,7 +47,8 @@ export class BatchedScriptCalls {
   readonly #layout: QueueLayout;
   readonly #connection: BrokerConnection;
   readonly #clock: Clock;
-  readonly #callsInFlight: Set<CombinedCall> = new Set();
+  /** Not a `Set`, in which V8 would retain finished calls and their bodies until a full collection. */
+  #callsInFlight: CombinedCall[] = [];
   readonly #batchYield: BatchYield = new BatchYield();
   readonly #queuedSettles: PendingRequest<SettlePart, SettleResult>[] = [];
   #reservesInFlight = 0;
@@ -79,7 +80,7 @@ export class BatchedScriptCalls {
     for (const call of [...this.#callsInFlight, { settles: this.#queuedSettles.splice(0) }]) {
       rejectCall(call, error);
     }
-    this.#callsInFlight.clear();
+    this.#callsInFlight = [];
   }
 
   /**
@@ -99,7 +100,7 @@ export class BatchedScriptCalls {
     this.#queuedSettles.sort(({ request: a }, { request: b }) => (b.place ?? -1) - (a.place ?? -1));
     const settles = this.#queuedSettles.splice(0, MAX_SETTLEMENTS_PER_CALL);
     const call = { settles, reserve };
-    this.#callsInFlight.add(call);
+    this.#callsInFlight.push(call);
     if (reserve) this.#reservesInFlight++;
     try {
       const parts = settles.map(({ request }) => request);
@@ -122,12 +123,12 @@ export class BatchedScriptCalls {
         : undefined;
       if (nextTurn !== undefined) await nextTurn;
       // `rejectAll` may have abandoned this call in the meantime.
-      if (this.#callsInFlight.has(call)) reserve.resolve(messages);
+      if (this.#callsInFlight.includes(call)) reserve.resolve(messages);
       else void this.requeue(messages);
     } catch (error) {
       rejectCall(call, error);
     } finally {
-      this.#callsInFlight.delete(call);
+      this.#callsInFlight = this.#callsInFlight.filter((other) => other !== call);
       if (reserve) this.#reservesInFlight--;
     }
   }

@@ -48,12 +48,13 @@ for _, timer in ipairs(new_timers) do
 end
 
 -- Check the conditions. `held` collects each one's result, and `skipped` marks the timers whose
--- condition failed.
-local held, is_applied, skipped, place = {}, {}, {}, 1
+-- condition failed. `records` keeps what was read, because Redis copies a record for each read.
+local held, is_applied, skipped, records, place = {}, {}, {}, {}, 1
 for _, condition in ipairs(conditions) do
   local timer, expected, count = new_timers[place], condition[2], condition[3]
   local id = is_replace and timer[ID] or condition[1]
   local record, other, holds = redis.call('HGET', timers, id), false, false
+  records[id] = record
   if is_replace then
     other = redis.call('HGET', timers, condition[1])
     holds = is_free_or_alike(record, expected) and is_free_or_alike(other, expected)
@@ -79,7 +80,10 @@ for at, timer in ipairs(new_timers) do
   if not skipped[at] then
     written[#written + 1] = at
   end
-  local record = redis.call('HGET', timers, timer[ID])
+  local record = records[timer[ID]]
+  if record == nil then
+    record = redis.call('HGET', timers, timer[ID])
+  end
   if record then
     before[at] = queue_of(record)
     if not lines[before[at]] then
@@ -135,6 +139,7 @@ if #written == 0 and ARGV[first + 1] == '1' then
 end
 
 local done, problem = pcall(function()
+  local may_be_claimed = next(before) and redis.call('EXISTS', claimed) == 1
   for _, at in ipairs(written) do
     local timer = new_timers[at]
     local id, line = timer[ID], KEYS[3 + timer[QUEUE]]
@@ -145,11 +150,11 @@ local done, problem = pcall(function()
       redis.call('ZADD', line, timer[DUE], id)
       redis.call('HSET', timers, id, timer[RECORD])
     end
-    if before[at] then
+    if before[at] and may_be_claimed then
       redis.call('SREM', claimed, id)
-      if is_deleted or lines[before[at]] ~= line then
-        redis.call('ZREM', lines[before[at]], id)
-      end
+    end
+    if before[at] and (is_deleted or lines[before[at]] ~= line) then
+      redis.call('ZREM', lines[before[at]], id)
     end
   end
   --@include parts/forget_empty.lua

@@ -106,6 +106,18 @@ test("prefetched messages start immediately, and the settlements of one turn are
     assert.deepEqual(settleSizes, [5]);
   }));
 
+test("after handlers of 1 ms or more, the next ones start together at the end of the turn", () =>
+  withTenRunning(100, async ({ resolvers, settleSizes, finishHandler, blockEventLoop }) => {
+    blockEventLoop(5);
+    for (let n = 0; n < 5; n++) await finishHandler(n);
+    // Only the first handler to finish, which begins the deferral, is replaced immediately.
+    assert.equal(resolvers.length, 10 + 1);
+
+    await nextTurn();
+    assert.equal(resolvers.length, 10 + 5);
+    assert.deepEqual(settleSizes, [5]);
+  }));
+
 test("handlers that finish in the same turn share one receive", () =>
   withTenRunning(200, async ({ receiveSizes, finishHandler }) => {
     // Without deferral, the worker would receive once a quarter of its prefetch of 90 is free.

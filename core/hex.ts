@@ -10,8 +10,10 @@
  * @internal
  */
 export function toHex(bytes: Uint8Array | ArrayBuffer): string {
+  const array: Uint8Array & { toHex?(): string } = new Uint8Array(bytes);
+  if (array.toHex !== undefined) return array.toHex();
   let hex = "";
-  for (const byte of new Uint8Array(bytes)) hex += byte.toString(16).padStart(2, "0");
+  for (const byte of array) hex += byte.toString(16).padStart(2, "0");
   return hex;
 }
 

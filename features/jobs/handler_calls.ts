@@ -87,7 +87,7 @@ export class HandlerCalls {
     const storedProgress = run?.lastProgress;
     const lastProgress = storedProgress instanceof Sealed
       ? await ctx.untimed(this.#openerFor(ctx, run!).open(storedProgress))
-      : structuredClone(storedProgress);
+      : storedProgress && structuredClone(storedProgress);
     const jobContext = this.#toJobContext(ctx, run, checkedParts, lastProgress);
     if (run) run.hasStarted = true;
     let output: HandlerOutput;
@@ -123,14 +123,15 @@ export class HandlerCalls {
   }
 
   /** Returns a parent's parts if all are done, which saves the handler a read. */
-  async #checkParts(ctx: MessageContext, run: JobRun): Promise<Part[] | undefined> {
+  async #checkParts(ctx: MessageContext, run: JobRun): Promise<readonly Part[] | undefined> {
     const { parentRecord } = run;
     if (parentRecord === undefined) throw partsGoneError(ctx.messageId);
     const parts = await awaitStore(ctx, this.#groups.readParts(parentRecord.group));
     if (ctx["~run"].reason) throw ctx["~run"].reason;
     assertPartsAreDone(ctx, parentRecord.group!, parts, this.#records.now());
     const areAllDone = parts.every(({ record }) => record?.state === "done");
-    return areAllDone ? parts : undefined;
+    run.recentParts = areAllDone ? parts : undefined;
+    return run.recentParts;
   }
 
   /**

@@ -12,11 +12,12 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { projectionOf } from "../../core/projection.ts";
+import { type Projection, projectionOf } from "../../core/projection.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { MAX_DELAY_MS } from "../../runtime/api/retry.ts";
 import { versionOf } from "../companion/timers/versions.ts";
 import { precedesCancel } from "./cancelling.ts";
+import type { Part } from "./groups.ts";
 import { lostMessageFlag } from "./lost_messages.ts";
 import {
   type HandlerOutput,
@@ -81,6 +82,8 @@ export class JobRun implements MessageOfJob {
   handlerOutput: HandlerOutput | undefined;
   /** Set once the handler has personal data. Its result and progress are then stored encrypted. */
   sealer: Sealer | undefined;
+  /** A parent's done parts, as read before its handler. The next poll discards them as stale. */
+  recentParts: readonly Part[] | undefined;
   readonly #records: Records;
   readonly #ctx: MessageContext;
   readonly #retention: Retention;
@@ -90,7 +93,6 @@ export class JobRun implements MessageOfJob {
   #storableProgress: { readonly value: unknown } | undefined;
   /** Resolves when all queued writes have finished, and never rejects. Undefined while idle. */
   #writeQueueTail: Promise<unknown> | undefined;
-  #hasStoppedPolling = false;
   #messageVersion: string | undefined;
 
   constructor(
@@ -162,8 +164,13 @@ export class JobRun implements MessageOfJob {
     return this.#findResumableProgress(this.storedJob.record);
   }
 
+  /** The fields in the message's body. A canonical body is not parsed again for them. */
+  get projection(): Projection | null {
+    return projectionOf(this.#ctx.delivery.body, this.#ctx["~extendedMeta"] === undefined);
+  }
+
   get createdAtMs(): number | undefined {
-    return projectionOf(this.#ctx.delivery.body)?.createdAtMs ?? undefined;
+    return this.projection?.createdAtMs ?? undefined;
   }
 
   get messageVersion(): string {
@@ -219,26 +226,15 @@ export class JobRun implements MessageOfJob {
    * stops both the polling and the listening.
    */
   startPolling(): () => void {
-    const { messageId } = this.#ctx;
-    const stopListening = this.#records.listen(messageId, () => {
-      if (this.#writeQueueTail === undefined) void this.checkForCancel();
-    });
-    void this.#poll();
-    return () => {
-      this.#hasStoppedPolling = true;
-      stopListening();
-    };
-  }
-
-  async #poll(): Promise<void> {
     const records = this.#records;
     const { clock, link: { host: { closing } } } = records;
     let heartbeatAtMs = clock.elapsed() + FIRST_HEARTBEAT_MS;
-    const shouldContinue = (): boolean =>
-      !this.#hasStoppedPolling && !this.#ctx["~run"].reason && !closing.aborted;
-    for (let poll = await records.nextPoll(); shouldContinue(); poll = await records.nextPoll()) {
-      // The loop never awaits the store, which may be slow or down. A later poll tries again.
-      if (this.#writeQueueTail !== undefined) continue;
+    const onPoll = (poll: number): void => {
+      this.recentParts = undefined;
+      if (this.#ctx["~run"].reason || closing.aborted) return;
+      stopPolling = records.onNextPoll(onPoll);
+      // A poll never awaits the store, which may be slow or down. A later poll tries again.
+      if (this.#writeQueueTail !== undefined) return;
       if (clock.elapsed() >= heartbeatAtMs || this.hasNewProgress) {
         this.write({ state: "running" }).then(
           () => heartbeatAtMs = clock.elapsed() + HEARTBEAT_INTERVAL_MS,
@@ -248,7 +244,15 @@ export class JobRun implements MessageOfJob {
         // Check for a cancel on even polls only, so that the reads of all runs share a batch.
         void this.checkForCancel();
       }
-    }
+    };
+    let stopPolling = records.onNextPoll(onPoll);
+    const stopListening = records.listen(this.#ctx.messageId, () => {
+      if (this.#writeQueueTail === undefined) void this.checkForCancel();
+    });
+    return () => {
+      stopPolling();
+      stopListening();
+    };
   }
 
   /** Reads the record, to notice a cancel. It never rejects. */
@@ -302,6 +306,7 @@ export class JobRun implements MessageOfJob {
 
   /** Runs a write after this run's earlier ones, and keeps the record that it returns. */
   writeInTurn(write: () => Promise<VersionedRecord>): Promise<void> {
+    // Even an idle queue waits for a microtask, in which an abort listener may report progress.
     const writing = (this.#writeQueueTail ?? Promise.resolve()).then(async () => {
       const progress = this.#progress;
       if (this.sealer && progress) await sealProgress(this.sealer, progress);
@@ -349,9 +354,8 @@ export class JobRun implements MessageOfJob {
     // A parent whose record has expired would not own a new one, so it stores only how it ends.
     if (record === undefined && this.seed !== undefined && !isFinal(change.state)) return undefined;
     const { attempt, queue, urn } = this.#ctx;
-    const { error: _error, cause: _cause, progress: storedProgress, ...keptFields } = record ??
-      {} as Partial<JobRecord>;
-    const { state } = keptFields;
+    const oldFields: Partial<JobRecord> = record ?? {};
+    const { state, progress: storedProgress } = oldFields;
     // A duplicate of the message may have been skipped as already processed, and stored `done`
     // first, without a result. Add this run's result.
     if (state === "done" && addsResult(record!, change)) {
@@ -367,14 +371,14 @@ export class JobRun implements MessageOfJob {
     // The write after a timeout is not awaited, so a later attempt may have written first.
     if (
       change.state === "retrying" && !this.#isRevivingFailedJob &&
-      attempt < (keptFields.attempt ?? 0)
+      attempt < (oldFields.attempt ?? 0)
     ) {
       return undefined;
     }
     // `progress` shows only the current attempt. Older progress moves to `lastProgress`, so that a
     // handler can still resume from it.
     const resumePoint = this.#findResumableProgress(record);
-    const progressOfThisAttempt = attempt === keptFields.attempt && resumePoint === storedProgress
+    const progressOfThisAttempt = attempt === oldFields.attempt && resumePoint === storedProgress
       ? storedProgress
       : undefined;
     const ownProgress = this.#storableProgress;
@@ -385,26 +389,32 @@ export class JobRun implements MessageOfJob {
     const startsJob = state === undefined || state === "failed";
     const mayLackMessage = startsJob
       ? lostMessageFlag(this.#records.link, this.#ctx)
-      : keptFields.mayLackMessage;
-    const changedRecord = {
-      ...keptFields,
-      ...change,
-      ...(failure && toErrorFields(failure.error, updatedAtMs, this.#records.link.host)),
+      : oldFields.mayLackMessage;
+    const errorFields = failure &&
+      toErrorFields(failure.error, updatedAtMs, this.#records.link.host);
+    // Listings read records in the order of their expiry, so only a long delay is added to it.
+    const isLongDelay = UNFINISHED_RETENTION_MS - delayMs < MIN_RETENTION_WHEN_DUE_MS;
+    const { group, parentId, expiresAtMs = 0 } = oldFields;
+    const addedMs = isLongDelay ? cappedDelayMs : 0;
+    const lifetime = lifetimeOf(
+      { state: change.state, group, parentId, expiresAtMs, updatedAtMs: updatedAtMs + addedMs },
+      this.#retention,
+    );
+    const changedFields = {
+      error: errorFields?.error,
+      cause: errorFields?.cause,
       attempt,
       queue,
       urn,
       progress,
       mayLackMessage: isFinal(change.state) ? undefined : mayLackMessage,
       lastProgress: isLastProgressObsolete ? undefined : resumePoint,
-      progressCreatedAt: ownProgress ? this.createdAtMs : keptFields.progressCreatedAt,
+      progressCreatedAt: ownProgress ? this.createdAtMs : oldFields.progressCreatedAt,
       retryAtMs: change.state === "retrying" ? updatedAtMs + cappedDelayMs : undefined,
       updatedAtMs,
     };
-    // Listings read records in the order of their expiry, so only a long delay is added to it.
-    const isLongDelay = UNFINISHED_RETENTION_MS - delayMs < MIN_RETENTION_WHEN_DUE_MS;
-    const addedMs = isLongDelay ? cappedDelayMs : 0;
-    const recordWhenDue = { ...changedRecord, updatedAtMs: updatedAtMs + addedMs };
-    return { ...changedRecord, ...lifetimeOf(recordWhenDue, this.#retention) };
+    // This runs for every job, and each further spread would copy the record slowly.
+    return Object.assign({ ...record }, change, changedFields, lifetime) as JobRecord;
   }
 }
 

@@ -69,8 +69,6 @@ export class JobWorker {
   readonly #records: Records;
   readonly #groups: Groups;
   readonly #retention: Retention;
-  /** Keyed by `ctx["~run"]`, which stays the same object when a plugin copies the context. */
-  readonly #jobRuns: WeakMap<object, JobRun> = new WeakMap();
   /** `onFinalFailure` may run again for a delivery, and by then the id may belong to a new job. */
   readonly #deliveriesWithStoredFailure: WeakSet<object> = new WeakSet();
   /** One for each of the client's workers. */
@@ -103,21 +101,24 @@ export class JobWorker {
   /**
    * Runs one delivery of a job. Returning acknowledges the message, even if `next` was not called.
    *
-   * @param freeSlot Frees the worker's concurrency slot once only writes remain.
+   * @param middleware The caller, in whose name the slot is freed once only writes remain.
    */
   async runDelivery(
     ctx: MessageContext,
     next: () => Promise<void>,
     retries: RetryRules,
-    freeSlot: () => void,
+    middleware: object,
   ): Promise<void> {
     if (!isUsableId(ctx.messageId)) return await next();
-    const job = await awaitStore(ctx, this.#readJob(ctx));
+    const reading = this.#readJob(ctx);
+    const job = reading instanceof Promise ? await reading : reading;
     const { body } = ctx.delivery;
     if (followsIdleCancel(job.record, body)) {
       throw await awaitStore(ctx, spendIdleCancel(this.#records, ctx.messageId, job, body));
     }
-    const run = this.#beginRun(ctx, job);
+    const run = new JobRun(this.#records, ctx, job, this.#retention);
+    // A `WeakMap` would keep the job until a full garbage collection, as its value refers to its key.
+    ctx["~run"].job = run;
     const { role, storedJob: { record } } = run;
     if (run.isSuperseded || role === "duplicate") return;
     if (role === "successor" && !isFinal(record!.state)) throw idInUseError(ctx);
@@ -133,7 +134,7 @@ export class JobWorker {
     let postponedMark: PromiseWithResolvers<boolean> | undefined;
     ctx["~run"].beforeMark = async (isMarkLastStep) => {
       if (isMarkLastStep) {
-        freeSlot();
+        ctx.leaveSlot(middleware, "mark");
         await this.#writeWithRetries(ctx, () => run.write(run.completion));
       } else if (!hasOutput(run.handlerOutput)) {
         // With no result to write, only a read can reveal a cancel. Skip it if the store is down.
@@ -143,16 +144,16 @@ export class JobWorker {
       if (run.isCancelled) throw ctx["~run"].reason;
       return postponedMark && { later: postponedMark.promise };
     };
+    let handling: Promise<void> | undefined;
     try {
-      if (!run.isCancelled) await this.#runAttempt(ctx, run, next, retries);
-      freeSlot();
-      await this.#writeWithRetries(
-        ctx,
-        () => this.#finishJob(ctx, run, run.completion),
-      );
+      if (!run.isCancelled) await this.#runAttempt(ctx, run, () => handling = next(), retries);
+      ctx.leaveSlot(middleware, postponedMark ? "mark" : "job");
+      await this.#writeWithRetries(ctx, () => this.#finishJob(ctx, run, run.completion));
       postponedMark?.resolve(!run.isCancelled);
     } finally {
       postponedMark?.resolve(false);
+      // The attempt stops waiting at an abort, but the delivery lasts as long as its handler.
+      if (ctx["~run"].reason) await handling?.catch(() => {});
     }
   }
 
@@ -185,23 +186,35 @@ export class JobWorker {
   }
 
   /** Runs the write that follows the handler. On failure the worker retries only the write. */
-  #writeWithRetries(ctx: MessageContext, write: () => Promise<void>): Promise<void> {
+  async #writeWithRetries(ctx: MessageContext, write: () => Promise<void>): Promise<void> {
     const onWriteError = (error: unknown): never => {
       this.#retryingContexts.add(ctx);
       throwStoreOutage(error);
     };
-    return ctx.lastWrite(() => write().catch(onWriteError)).finally(() =>
-      this.#retryingContexts.delete(ctx)
-    );
+    try {
+      await ctx.lastWrite(() => write().catch(onWriteError));
+    } finally {
+      this.#retryingContexts.delete(ctx);
+    }
   }
 
-  /** Reads the job's record, and replaces it if the message is a new job with an old job's id. */
-  async #readJob(ctx: MessageContext): Promise<VersionedRecord> {
+  /** Reads the job's record. If an early read has found the job waiting, it needs no promise. */
+  #readJob(ctx: MessageContext): VersionedRecord | Promise<VersionedRecord> {
     const { calls } = this.#records.link;
     // Fail fast, or an unresponsive store would keep each job in its slot until the call times out.
     // The worker's polling for due timers notices when the store is back.
-    if (this.#hasLastReadFailed && calls.isDown) throw calls.error;
-    let job = await this.#readBeforeRun(ctx).catch((error) => {
+    if (this.#hasLastReadFailed && calls.isDown) throwStoreOutage(calls.error);
+    const read = this.#readBeforeRun(ctx);
+    if (!(read instanceof Promise) && read.record?.state === "waiting") return read;
+    return awaitStore(ctx, this.#restartIfNew(ctx, Promise.resolve(read)));
+  }
+
+  /** Awaits a job's record, and replaces it if the message is a new job with an old job's id. */
+  async #restartIfNew(
+    ctx: MessageContext,
+    read: Promise<VersionedRecord>,
+  ): Promise<VersionedRecord> {
+    let job = await read.catch((error) => {
       this.#hasLastReadFailed = true;
       throw error;
     });
@@ -213,13 +226,7 @@ export class JobWorker {
     return isNewJob(job.record) ? await restartIf(this.#records, ctx, job, isNewJob) : job;
   }
 
-  #beginRun(ctx: MessageContext, job: VersionedRecord): JobRun {
-    const run = new JobRun(this.#records, ctx, job, this.#retention);
-    this.#jobRuns.set(ctx["~run"], run);
-    return run;
-  }
-
-  #readBeforeRun(ctx: MessageContext): Promise<VersionedRecord> {
+  #readBeforeRun(ctx: MessageContext): VersionedRecord | Promise<VersionedRecord> {
     // One job's read can serve others only if the store's server does not depend on the caller.
     const waiting = this.#records.link.calls.place && ctx["~waitingJobs"];
     if (waiting === undefined) return this.#records.read(ctx.messageId);
@@ -284,7 +291,7 @@ export class JobWorker {
   }
 
   callHandler(route: JobRoute, data: unknown, ctx: MessageContext): Promise<void> {
-    return this.#handlerCalls.call(route, data, ctx, this.#jobRuns.get(ctx["~run"]));
+    return this.#handlerCalls.call(route, data, ctx, ctx["~run"].job as JobRun | undefined);
   }
 
   /**
@@ -295,7 +302,7 @@ export class JobWorker {
     if (!isUsableId(ctx.messageId) || this.#deliveriesWithStoredFailure.has(ctx.delivery)) {
       return true;
     }
-    const run = this.#beginRun(ctx, await awaitStore(ctx, this.#readJob(ctx)));
+    const run = new JobRun(this.#records, ctx, await this.#readJob(ctx), this.#retention);
     if (run.isSuperseded) return true;
     await awaitStore(ctx, this.#finishJob(ctx, run, { state: "failed", failure: { error } }));
     if (run.role === "duplicate") return false;
@@ -327,7 +334,7 @@ export class JobWorker {
       });
     } else if (record.state === "done" && (record.group || record.parentId !== undefined)) {
       // This reaches nested parts too. If it fails, the parts merely expire later.
-      await this.#partExpiry.afterDone(id, record, parent).catch(() => {});
+      await this.#partExpiry.afterDone(id, record, parent, run.recentParts).catch(() => {});
     }
   }
 }

@@ -220,24 +220,16 @@ export class Jobs {
       delayMsAfter: (attempt) => this.#client.retryDelayMs(attempt, options),
     };
     const asMessageContext = (ctx: HandlerContext): MessageContext => ctx as MessageContext;
-    const jobMiddleware: Middleware = async (ctx, next) =>
-      await (this.#services?.worker ?? await this.#loadWorker())
-        .runDelivery(
-          asMessageContext(ctx),
-          next,
-          retries,
-          () => asMessageContext(ctx).leaveSlot(jobMiddleware),
-        );
+    const jobMiddleware: Middleware = (ctx, next) => {
+      const worker = this.#services?.worker;
+      if (worker === undefined) return this.#loadWorker().then(() => jobMiddleware(ctx, next));
+      return worker.runDelivery(asMessageContext(ctx), next, retries, jobMiddleware);
+    };
     // The middleware runs outside all plugins, so it has loaded the worker before the handler runs.
     this.#client.handleInside(
       jobMiddleware,
       message as Message,
-      (data, ctx) =>
-        this.#services!.worker!.callHandler(
-          route,
-          data,
-          asMessageContext(ctx),
-        ),
+      (data, ctx) => this.#services!.worker!.callHandler(route, data, asMessageContext(ctx)),
       {
         ...options,
         onFinalFailure: async (error, ctx) => {

@@ -6,7 +6,7 @@
  */
 
 import { PARTS_MEMBER } from "../../core/contract.ts";
-import { resetWithMetaLast } from "../../core/splice.ts";
+import { reemit, resetWithMetaLast } from "../../core/splice.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import type { Link } from "../companion/link.ts";
 import { copyOfDelivery, type Timer } from "../companion/timers/timer.ts";
@@ -15,8 +15,11 @@ import { withMeta } from "../companion/timers/versions.ts";
 /** Returns a copy of the running message, with no attempts and with the `seed` of its parts. */
 export function copyAsParent(ctx: MessageContext, seed: string, link: Link): Timer["message"] {
   const copy = copyOfDelivery(ctx.delivery, ctx.queue, link.host.transport.forCompanion);
-  // A message without a trace id gets the one that its parts have.
-  const body = resetWithMetaLast(copy.body, ctx.traceIdIsNew ? ctx.traceId : undefined);
+  const isCanonical = ctx["~extendedMeta"] === undefined;
+  // A message without a trace id, which is never canonical, gets the one that its parts have.
+  const body = isCanonical
+    ? reemit(copy.body, { attempts: 0, canonical: true })
+    : resetWithMetaLast(copy.body, ctx.traceIdIsNew ? ctx.traceId : undefined);
   return {
     ...copy,
     body: withMeta(body, PARTS_MEMBER, seed),

@@ -50,14 +50,23 @@ export class PartExpiry {
    * does a _late_ part, which is done after its top. Any other job costs no store call.
    *
    * @param parent For a part, its parent's record as read after the part was done, if there is one.
+   * @param recentParts For a top, its parts as read before its handler.
    */
-  async afterDone(id: string, record: JobRecord, parent: JobRecord | undefined): Promise<void> {
+  async afterDone(
+    id: string,
+    record: JobRecord,
+    parent: JobRecord | undefined,
+    recentParts?: readonly Part[],
+  ): Promise<void> {
     if (record.parentId === undefined) {
-      return await this.#expireTrees(partIdsIn(record), record.expiresAtMs);
+      // A longer expiry rewrites the parts' results, and the handler may have changed these copies.
+      const mayReuse = recentParts?.every((part) => part.record!.expiresAtMs >= record.expiresAtMs);
+      const parts = mayReuse ? recentParts! : await this.#groups.readParts(record.group);
+      return await this.#expireTrees(parts, record.expiresAtMs);
     }
     const expiresAtMs = await this.#findExpiryOfLatePart(id, record, parent);
     if (expiresAtMs === undefined) return;
-    await this.#expireTrees([id], expiresAtMs);
+    await this.#expireTrees(await this.#groups.readRecords([id]), expiresAtMs);
     // Counting this part has rewritten its parent's entry, which undid an earlier due time.
     if (listsPart(parent, id) && parent.parentId !== undefined) {
       await this.#expire(await this.#groups.readRecords([record.parentId]), expiresAtMs);
@@ -89,16 +98,16 @@ export class PartExpiry {
   }
 
   /**
-   * Sets the expiry of the finished parts among `ids`, and of theirs, to any depth. A failed part
+   * Sets the expiry of the finished parts in a list, and of theirs, to any depth. A failed part
    * instead gets `keepFailedMs`, if that ends later, and keeps its own parts.
    */
-  async #expireTrees(ids: readonly string[], expiresAtMs: number): Promise<void> {
+  async #expireTrees(parts: readonly Part[], expiresAtMs: number): Promise<void> {
     const keepFailedMs = Math.ceil(this.#retention.keepFailedMs ?? 0);
     const batchKey = {};
-    while (ids.length > 0) {
+    while (parts.length > 0) {
       const expiringParts: Part[] = [];
       const keepingWrites: Promise<unknown>[] = [];
-      for (const part of await this.#groups.readRecords(ids)) {
+      for (const part of parts) {
         const { id, record } = part;
         if (record === undefined || !isFinal(record.state)) continue;
         const keptUntilMs = record.updatedAtMs + keepFailedMs;
@@ -109,7 +118,8 @@ export class PartExpiry {
       }
       await Promise.all(keepingWrites);
       await this.#expire(expiringParts, expiresAtMs);
-      ids = expiringParts.flatMap(({ record }) => partIdsIn(record));
+      const nextIds = expiringParts.flatMap(({ record }) => partIdsIn(record));
+      parts = await this.#groups.readRecords(nextIds);
     }
   }
 

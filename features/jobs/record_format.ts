@@ -15,7 +15,7 @@
 
 import { assertStorable } from "../../core/json.ts";
 import { truncateText } from "../../core/shorten.ts";
-import { encodeUtf8 } from "../../core/text.ts";
+import { decodeUtf8Lossy, encodeUtf8 } from "../../core/text.ts";
 import { messageOf, orUndefined, typeNameOf } from "../../core/thrown.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import { causeText } from "../companion/workers/error_text.ts";
@@ -226,14 +226,12 @@ export function withoutHandlerData(record: JobRecord): JobRecord {
 
 export function encodeRecord(record: JobRecord): Uint8Array {
   const previous = isFinal(record.state) ? undefined : record.previous;
-  return encodeUtf8(
-    stringifyStored(toStoredForm({ v: 1, ...record, previous } as JobRecord)),
-  );
+  return encodeUtf8(stringifyStored(toStoredForm({ ...record, v: 1, previous } as JobRecord)));
 }
 
 /** Returns undefined unless the format version `v` is 1, so a bad record cannot block a message. */
 export function decodeRecord(data: Uint8Array): JobRecord | undefined {
-  const record = orUndefined(() => parseStored(new TextDecoder().decode(data))) as
+  const record = orUndefined(() => parseStored(decodeUtf8Lossy(data))) as
     | (JobRecord & { readonly v?: unknown })
     | null
     | undefined;

@@ -8,6 +8,7 @@
  * @module
  */
 
+import { orUndefined } from "../../core/thrown.ts";
 import { resolveBigint } from "../../core/writable.ts";
 
 const RAW_JSON = JSON as unknown as { rawJSON(text: string): unknown };
@@ -15,7 +16,9 @@ const STORED_BIGINT = /^(-?\d+)E0$/;
 
 /** Serializes a handler's value, with its `toJSON` methods applied. */
 export function stringifyValue(value: unknown): string | undefined {
-  return JSON.stringify(value, function (this: Record<string, unknown>, name, member) {
+  // A replacer is slow. Without one, a `bigint` throws, unless the application has given it `toJSON`.
+  const plain = "toJSON" in BigInt.prototype ? undefined : orUndefined(() => JSON.stringify(value));
+  return plain ?? JSON.stringify(value, function (this: Record<string, unknown>, name, member) {
     // `member` has been through `BigInt.prototype.toJSON`, if there is one, which may have rounded it.
     const original = typeof member === "number" ? this[name] : undefined;
     const json = typeof original === "bigint" ? resolveBigint(original, name) : member;

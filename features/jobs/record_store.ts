@@ -103,7 +103,7 @@ export class Records {
   readonly sending: SendingWrites | undefined;
   readonly #recordQueue: string;
   readonly #readBatcher: CallBatcher<string, StoredEntry | undefined>;
-  readonly #swapBatcher: CallBatcher<TimerSwap, boolean>;
+  readonly #swapBatcher: CallBatcher<TimerSwap, TimerSwap | undefined>;
   #pollSleep: Promise<number> | undefined;
   #pollCount = 0;
   readonly #alignedSleepsByInterval: Map<number, Promise<unknown>> = new Map();
@@ -123,8 +123,7 @@ export class Records {
     this.#recordQueue = names.jobs;
     this.#readBatcher = new CallBatcher(calls, clock, { call: (ids) => this.#find(ids) });
     this.#swapBatcher = new CallBatcher(calls, clock, {
-      call: (swaps, evenIfFull) =>
-        this.call("store jobs", (store, signal) => store.swap(swaps, signal, evenIfFull)),
+      call: (swaps, evenIfFull) => this.#swapAll(swaps, evenIfFull),
       // Two swaps of the same record go into separate calls.
       isDistinct: true,
     });
@@ -237,12 +236,29 @@ export class Records {
     // A small write over a large record, as in an erasure, is much work for the store too.
     const bytes = Math.max(writtenBytes, current.storedBytes ?? 0);
     const ticket = { id: swap.timers[0]!.id, bytes, caller: batchKey, evenIfFull };
-    const sendingSwap = this.sending?.withDueMessages(swap, this.now());
-    const wasSent = sendingSwap ? await this.sending!.write(sendingSwap, ticket) : REFUSED;
-    if (wasSent !== REFUSED) return wasSent ? this.#announce(sendingSwap!, write) : undefined;
+    const stored = await this.#swapBatcher.submit(swap, ticket);
+    return stored && this.#announce(stored, write);
+  }
+
+  /** Makes swaps in one call. Returns each as it was stored, or undefined after a conflict. */
+  async #swapAll(
+    swaps: readonly TimerSwap[],
+    evenIfFull: boolean,
+    timeoutMs?: number,
+  ): Promise<(TimerSwap | undefined)[]> {
+    const sendingSwaps = this.sending &&
+      swaps.map((swap) => this.sending!.withDueMessages(swap, this.now()));
+    if (sendingSwaps?.some(({ messages }) => messages.length > 0)) {
+      const sent = await this.sending!.call(sendingSwaps, evenIfFull);
+      if (sent[0] !== REFUSED) return sendingSwaps.map((swap, i) => sent[i] ? swap : undefined);
+    }
     // There is nothing to send, or the server has refused it, so the messages are stored as timers.
-    const isSwapped = await this.#swapBatcher.submit(swap, ticket);
-    return isSwapped ? this.#announce(swap, write) : undefined;
+    const results = await this.call(
+      "store jobs",
+      (store, signal) => store.swap(swaps, signal, evenIfFull),
+      timeoutMs,
+    );
+    return swaps.map((swap, i) => results[i] ? swap : undefined);
   }
 
   /**
@@ -280,15 +296,8 @@ export class Records {
     const isSmall = (write.timers?.length ?? 0) <= MAX_SHARED_ENTRIES;
     if (isSmall && this.sending) return await this.replace(id, current, write);
     const swap = this.#toSwap(id, current, write);
-    const sendingSwap = this.sending?.withDueMessages(swap, this.now());
-    const wasSent = sendingSwap ? await this.sending!.write(sendingSwap) : REFUSED;
-    if (wasSent !== REFUSED) return wasSent ? this.#announce(sendingSwap!, write) : undefined;
-    const [isSwapped] = await this.call(
-      "store jobs",
-      (store, signal) => store.swap([swap], signal),
-      CALL_TIMEOUT_MS + swap.timers.length,
-    );
-    return isSwapped ? this.#announce(swap, write) : undefined;
+    const [stored] = await this.#swapAll([swap], false, CALL_TIMEOUT_MS + swap.timers.length);
+    return stored && this.#announce(stored, write);
   }
 
   /** Encodes a record as an entry of the store, with a new version. */
@@ -359,6 +368,15 @@ export class Records {
         return this.#pollCount;
       },
     );
+  }
+
+  /**
+   * Calls a listener at the next poll, in the caller's async context. Returns a function that
+   * forgets the listener, so that the shared sleep does not keep a finished job in memory.
+   */
+  onNextPoll(listener: ((poll: number) => void) | undefined): () => void {
+    void this.nextPoll().then((poll) => listener?.(poll));
+    return () => listener = undefined;
   }
 
   /**

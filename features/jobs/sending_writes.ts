@@ -43,7 +43,7 @@ export class SendingWrites {
   constructor(link: Link) {
     this.#link = link;
     this.#batcher = new CallBatcher(link.calls, link.host.clock, {
-      call: (swaps, evenIfFull) => this.#call(swaps, evenIfFull),
+      call: (swaps, evenIfFull) => this.call(swaps, evenIfFull),
       isDistinct: true,
       maxInFlight: MAX_CALLS_IN_FLIGHT,
     });
@@ -54,10 +54,8 @@ export class SendingWrites {
     return this.#link.sender?.accepts(this.#link.host.transport, message) === true;
   }
 
-  /** Returns the swap with its due timers as messages, or undefined if it has none to send. */
-  withDueMessages({ expected, timers }: TimerSwap, nowMs: number): SendingSwap | undefined {
-    // The first entry is the record itself.
-    if (timers.length === 1) return undefined;
+  /** Returns the swap with its due timers as messages. */
+  withDueMessages({ expected, timers }: TimerSwap, nowMs: number): SendingSwap {
     const stored: StoredTimer[] = [];
     const messages: SentMessage[] = [];
     for (const timer of timers) {
@@ -65,15 +63,12 @@ export class SendingWrites {
       if (message && this.accepts(message)) messages.push(message);
       else stored.push(timer);
     }
-    return messages.length > 0 ? { expected, timers: stored, messages } : undefined;
+    return { expected, timers: stored, messages };
   }
 
-  /** @param ticket Omit it for a write so large that it needs a call of its own. */
-  async write(swap: SendingSwap, ticket?: Ticket): Promise<SendResult> {
-    this.#openTransportOnce();
-    return ticket
-      ? await this.#batcher.submit(swap, ticket)
-      : (await this.#call([swap], false))[0]!;
+  /** Batches the write of a plain publish. Such writes keep no order. */
+  write(swap: SendingSwap, ticket: Ticket): Promise<SendResult> {
+    return this.#batcher.submit(swap, ticket);
   }
 
   /** The transport reports on its settings when it opens, and only then notices an outage. */
@@ -92,7 +87,9 @@ export class SendingWrites {
     return message && { queue: queue!, message, replaces };
   }
 
-  async #call(swaps: readonly SendingSwap[], evenIfFull: boolean): Promise<readonly SendResult[]> {
+  /** Makes writes in one call. A refusal applies to all of them. */
+  async call(swaps: readonly SendingSwap[], evenIfFull: boolean): Promise<readonly SendResult[]> {
+    this.#openTransportOnce();
     const { calls, sender } = this.#link;
     let timeoutMs = CALL_TIMEOUT_MS;
     for (const { timers, messages } of swaps) {

@@ -12,7 +12,6 @@
  */
 
 import { NonRetriableError } from "../../core/errors.ts";
-import { projectionOf } from "../../core/projection.ts";
 import { codeOf, messageOf } from "../../core/thrown.ts";
 import { tickIn } from "../../internal/util/tick_meta.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
@@ -123,7 +122,7 @@ export class Splitter {
       return "its schedule has the option 'overlap', which cannot cover the wait for parts. " +
         "Remove that option, or let the scheduled handler publish the job";
     }
-    const written = projectionOf(ctx.delivery.body);
+    const written = run?.projection;
     if (run === undefined || written?.messageId !== ctx.messageId) {
       return `its meta.id must have 1 to ${MAX_ID_LENGTH} characters`;
     }

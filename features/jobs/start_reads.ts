@@ -35,6 +35,8 @@ interface EarlyRead {
   /** The companion's count of finished cancels when the read was sent. */
   readonly cancelCount: number;
   readonly reply: Promise<readonly (StoredEntry | undefined)[]>;
+  /** The reply, once it has arrived. */
+  entries?: readonly (StoredEntry | undefined)[];
 }
 
 /** The reads that precede the jobs of one worker. */
@@ -58,14 +60,16 @@ export class StartReads {
   }
 
   /** Returns the record of a job that has just got its slot. */
-  read({ id, delivery }: WaitingJob): Promise<VersionedRecord> {
+  read({ id, delivery }: WaitingJob): VersionedRecord | Promise<VersionedRecord> {
     const records = this.#records;
     const nowMs = records.clock.elapsed();
     const early = this.#earlyReads.get(delivery);
     this.#earlyReads.delete(delivery);
     this.#countStart(nowMs);
     if (early === undefined || !this.#isFreshAt(early[0], nowMs)) return records.read(id);
-    return early[0].reply.then((entries) => records.toRecord(entries[early[1]]));
+    const [{ entries, reply }, index] = early;
+    if (entries) return records.toRecord(entries[index]);
+    return reply.then((entries) => records.toRecord(entries[index]));
   }
 
   /** It follows the current round trip, because the first read also waits for the connection. */
@@ -137,6 +141,6 @@ export class StartReads {
       reply: records.readNow(jobs.map(({ id }) => id)),
     };
     jobs.forEach(({ delivery }, index) => this.#earlyReads.set(delivery, [read, index]));
-    await read.reply;
+    read.entries = await read.reply;
   }
 }

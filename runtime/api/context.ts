@@ -155,12 +155,15 @@ export interface WaitingJob {
   readonly delivery: Delivery;
 }
 
+/** What a run writes last, after its handler: an idempotency mark, or a job's outcome. */
+export type LastWrite = "mark" | "job";
+
 /** The controls that built-in middleware has over a run's slot. */
 export interface Slot extends Pick<MessageContext, "untimed" | "lastWrite" | "turn"> {
   readonly hasUserMiddleware: boolean;
   readonly waiting: WaitingJobs;
   /** Frees the slot before the run finishes. */
-  leave(): void;
+  leave(lastWrite: LastWrite): void;
   /** Returns true if no user code wraps the given built-in middleware. */
   isOutermost(middleware: unknown): boolean;
 }
@@ -207,6 +210,7 @@ export interface ContextParts {
     race<T>(work: Promise<T>): Promise<T>;
     cancel(reason: Error): void;
     progressed(): void;
+    job: object | undefined;
     beforeMark: BeforeMark | undefined;
     checkKeys: KeyCheck | undefined;
     hasMark: boolean;
@@ -333,8 +337,8 @@ export class MessageContext implements HandlerContext {
    * Frees the slot for another message while `middleware` makes its final write. This message is
    * still acknowledged only after that write. Does nothing if user code wraps `middleware`.
    */
-  leaveSlot(middleware: unknown): void {
-    if (this.#parts.slot?.isOutermost(middleware)) this.#parts.slot.leave();
+  leaveSlot(middleware: unknown, lastWrite: LastWrite = "mark"): void {
+    if (this.#parts.slot?.isOutermost(middleware)) this.#parts.slot.leave(lastWrite);
   }
 
   /** Calls the run's `BeforeMark` hook, if any. `middleware` is about to write the mark. */

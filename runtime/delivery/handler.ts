@@ -244,10 +244,7 @@ export function runHandler(
   const { checks, replayChecks } = runner;
   // Set for a batch handler: each message passes the layers alone, and then joins one shared call.
   const batchCall = run.call;
-  const pluginLayers = activePlugins(runner.layers);
-  let layers = routeMiddleware
-    ? [{ handle: routeMiddleware, outerBuiltIn: routeMiddleware }, ...pluginLayers]
-    : pluginLayers;
+  let layers = activePlugins(runner.layers);
   const isRateLimited = active.placement.limitKeys !== undefined;
   if (isRateLimited) {
     layers = withStepBeforeUserCode(
@@ -274,7 +271,9 @@ export function runHandler(
       waiting: slot.waiting,
       hasUserMiddleware,
       // "Outermost" disregards built-in layers: it means that no user code is around it.
-      isOutermost: (middleware) => layers.some(({ outerBuiltIn }) => outerBuiltIn === middleware),
+      isOutermost: (middleware) =>
+        middleware === routeMiddleware ||
+        layers.some(({ outerBuiltIn }) => outerBuiltIn === middleware),
     },
   );
   const validateAndHandle = async (innerCtx: MessageContext): Promise<void> => {
@@ -306,11 +305,14 @@ export function runHandler(
       run.throwIfRerunRequested();
     }
   };
-  if (replayChecks.length === 0 || !ctx.replay) {
-    return runThroughLayers(layers, ctx, validateAndHandle);
-  }
+  const runAll = (outerCtx: MessageContext): Promise<void> => {
+    const runPlugins = (): Promise<void> => runThroughLayers(layers, outerCtx, validateAndHandle);
+    // The route's middleware is built in, so it needs none of the checks of `runLayers`.
+    return routeMiddleware ? routeMiddleware(outerCtx, runPlugins) as Promise<void> : runPlugins();
+  };
+  if (replayChecks.length === 0 || !ctx.replay) return runAll(ctx);
   return Promise.all(replayChecks.map(async (check) => await check(ctx))).then((verdicts) =>
-    runThroughLayers(layers, verdicts.every(Boolean) ? ctx : ctx.withoutReplay(), validateAndHandle)
+    runAll(verdicts.every(Boolean) ? ctx : ctx.withoutReplay())
   );
 }
 

@@ -52,6 +52,8 @@ export class Run {
   isCancelled = false;
   /** Once this is true, the worker ignores whatever the handler returns or throws. */
   hasEnded = false;
+  /** The state that `Jobs` keeps for this run, until the run ends. */
+  job: object | undefined;
   /** Set for a job, to store its data before the message is marked as processed (idempotency). */
   beforeMark: BeforeMark | undefined;
   /** Checks the `key` of each `idempotent` plugin that is running, when an inner plugin decrypts. */
@@ -198,14 +200,18 @@ export class Run {
 
   /** Waits for `work`, such as a store call, without counting that time towards the timeout. */
   untimed<T>(work: Promise<T>): Promise<T> {
-    return this.hasEnded ? work : work.finally(this.pauseTimeout());
+    if (this.hasEnded) return work;
+    const resume = this.pauseTimeout();
+    work.then(resume, resume);
+    return work;
   }
 
   end(): void {
     this.hasEnded = true;
     this.permits?.end();
     this.#timers.deadlines.remove(this.#timeout);
-    // The timeout's closure would keep the parsed payload in memory until the message is settled.
+    // These would keep the parsed payload in memory until the message is settled.
     this.#timeout = undefined;
+    this.job = undefined;
   }
 }

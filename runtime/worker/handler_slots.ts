@@ -31,7 +31,7 @@ import type { Subscription } from "../../transports/kit/transport.ts";
 import { ActiveDelivery, type FinalFailure } from "../delivery/active_delivery.ts";
 import { BatchCall, type BatchOwner } from "../delivery/batch_call.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
-import type { HandlerContext, WaitingJob, WaitingJobs } from "../api/context.ts";
+import type { HandlerContext, LastWrite, WaitingJob, WaitingJobs } from "../api/context.ts";
 import { SKIPPED } from "../delivery/companion_link.ts";
 import { thrownOutcome } from "../delivery/decide.ts";
 import type { Outcome } from "../delivery/decision.ts";
@@ -51,9 +51,10 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
  * After its handler, a run may have a _last write_ to make, such as an idempotency record or a
  * job's result. The run may free its slot meanwhile, and its delivery is then `finishing`. If the
  * write must be repeated, the delivery does not return to the backlog. A worker allows at most this
- * many finishing deliveries for each of its slots.
+ * many finishing deliveries for each of its slots, because a crash would repeat their handlers.
+ * Jobs get more, because a finished part makes up to four calls in a row.
  */
-const MAX_FINISHING_PER_SLOT = 2;
+const MAX_FINISHING_PER_SLOT: Readonly<Record<LastWrite, number>> = { mark: 2, job: 4 };
 
 /** The slots of one worker. The caller of `start` must make sure that a slot is free. */
 export class HandlerSlots implements BatchOwner, RunOwner {
@@ -210,8 +211,8 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   #createSlotControls(active: ActiveDelivery, run: Run): SlotControls {
     // Leaving the slot may start the next handler, which must not inherit the async context (such
     // as the trace) of this one. A promise's callback runs in the context that registered it.
-    const { promise, resolve } = Promise.withResolvers<void>();
-    void promise.then(() => run.hasEnded || this.#freeSlotEarly(active, run));
+    const { promise, resolve } = Promise.withResolvers<LastWrite>();
+    void promise.then((lastWrite) => run.hasEnded || this.#freeSlotEarly(active, run, lastWrite));
     return {
       leave: resolve,
       waiting: this.#waitingJobs,
@@ -222,7 +223,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   }
 
   /** Frees the slot of a run that has only its last write left, where that is safe. */
-  #freeSlotEarly(active: ActiveDelivery, run: Run): void {
+  #freeSlotEarly(active: ActiveDelivery, run: Run, lastWrite: LastWrite): void {
     const { clock, flow, mode, tally, transport } = this.#env;
     const { backlog, gate, order, prefetch } = this.#parts;
     if (run.isCancelled && gate.limits) {
@@ -239,7 +240,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     const mustRunAlone = active.placement.suspect || gate.paused;
     const mustSettleInOrder = order.source.cumulative;
     if (sharesSlotWithBatch || mustRunAlone || mustSettleInOrder) return;
-    if (tally.finishing.count >= MAX_FINISHING_PER_SLOT * flow.concurrency) return;
+    if (tally.finishing.count >= MAX_FINISHING_PER_SLOT[lastWrite] * flow.concurrency) return;
     gate.noteSlotFreed(run);
     active.moveTo("finishing");
     run.hasSlot = false;

@@ -222,6 +222,22 @@ for (const kind of ["redis", "valkey"] as const) {
     });
   }
 
+  serverTest("a write with messages and one without share a script", async ({ admin, open }) => {
+    const { bq, jobs } = await open();
+    await warmUp(bq, jobs);
+    const part = { message: EXPORT, data: {} };
+    const counts: number[] = [];
+    // A delayed part is stored as a timer, so its write sends nothing.
+    for (const secondPart of [part, { ...part, delayMs: 60_000 }]) {
+      await admin.call("CONFIG", "RESETSTAT");
+      await jobs.publish(ARCHIVE, {}, { after: [part, secondPart] });
+      counts.push(await countCalls(admin, "eval", "evalsha"));
+    }
+    // One script stores the parent, and one stores both parts.
+    assert.deepEqual(counts, [2, 2]);
+    assert.equal((await countStored(admin)).messages, 3);
+  });
+
   serverTest("parts for a forbidden queue are stored as timers, and still run", async (setup) => {
     const { jobs } = await setup.open({ acl: ["~{bq:companion}*", "~archives*"] });
     const after = [{ message: EXPORT, data: {}, queue: QUEUE }];

@@ -207,13 +207,40 @@ test("jobs under a day old make no store call for renewals or for the expiry of 
     assert.deepEqual(await callsOf("b"), { find: 2, swap: 2, postpone: 0 });
   }));
 
-test("a parent under a day old is done with one read and one postponement of its parts", () =>
+test("a parent under a day old reads its parts once, and postpones them once", () =>
   withJobs({}, async (fixture) => {
     fixture.jobs.handle(JOB, () => 1).handle(TOP, sumOfParts);
     await fixture.jobs.publish(TOP, {}, { after: partsOn("a", "b") });
     await workAfter(fixture, 0.9, "a", "b");
     const calls = await countCalls(fixture, () => work(fixture, "default"));
-    assert.deepEqual(calls, { find: 3, swap: 1, postpone: 1 });
+    // The other read is for the parent's own record.
+    assert.deepEqual(calls, { find: 2, swap: 1, postpone: 1 });
+  }));
+
+test("a slow parent reads its parts again before it postpones them", () =>
+  withJobs({}, async (fixture) => {
+    const { jobs, clock, calls } = fixture;
+    jobs.handle(JOB, () => 1).handle(TOP, async () => {
+      // The poll after 250 ms makes the read that preceded this handler stale.
+      await clock.sleep(300);
+      calls.length = 0;
+    });
+    await jobs.publish(TOP, {}, { after: partsOn("a", "b") });
+    await work(fixture, "a", "b", "default");
+    const recordCalls = calls.filter((name) => ["find", "swap", "postpone"].includes(name));
+    assert.deepEqual(recordCalls, ["swap", "find", "postpone"]);
+  }));
+
+test("a parent that changes its parts' results in memory does not change the stored ones", () =>
+  withJobs({}, async (fixture) => {
+    // The parts are rewritten, because they must now outlast their usual seven days.
+    const jobs = new Jobs(fixture.bq, { keepMs: 30 * DAY });
+    jobs.handle(JOB, () => [1]).handle(TOP, async (_, ctx) => {
+      for (const { result } of await ctx.parts()) (result as number[]).push(2);
+    });
+    const id = await jobs.publish(TOP, {}, { after: partsOn("a", "b") });
+    await work(fixture, "a", "b", "default");
+    assert.deepEqual((await jobs.parts(id)).map(({ result }) => result), [[1], [1]]);
   }));
 
 test("after a renewal, the other parts make no further call for a day", () =>

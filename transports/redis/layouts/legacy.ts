@@ -267,9 +267,9 @@ export class UniqueTokens {
     const tokens = this.#unusedTokens.splice(0, count);
     const missingCount = count - tokens.length;
     if (missingCount > 0) {
-      const random = this.#randomBytes(TOKEN_BYTES * missingCount);
+      const random = toHex(this.#randomBytes(TOKEN_BYTES * missingCount));
       for (let i = 0; i < missingCount; i++) {
-        const digits = toHex(random.subarray(i * TOKEN_BYTES, (i + 1) * TOKEN_BYTES));
+        const digits = random.slice(2 * i * TOKEN_BYTES, 2 * (i + 1) * TOKEN_BYTES);
         tokens.push(digits.slice(0, 16) + digits.slice(0, 8) + digits.slice(16));
       }
     }

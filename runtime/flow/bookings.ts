@@ -16,6 +16,7 @@ import type { Clock } from "../../core/clock.ts";
 import { RoundTrip } from "../../internal/util/round_trip.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { type Candidate, type Charge, isAmple, type SharedCounter } from "./charges.ts";
+import type { CostTurns } from "./cost_turns.ts";
 import { counterNameFor, type Refusal, type Refuse } from "./counters.ts";
 import { isLate } from "./lateness.ts";
 import { lookThenTake } from "./look_then_take.ts";
@@ -45,6 +46,8 @@ interface Request {
 /** The bookings of one queue. */
 export class Bookings {
   readonly #counters: readonly SharedCounter[];
+  /** The turns of the limits that have a cost. */
+  readonly #turns: readonly CostTurns[];
   readonly #chargesOf: (active: ActiveDelivery) => Charge[];
   readonly #shares: QuotaShares | undefined;
   readonly #clock: Clock;
@@ -66,6 +69,7 @@ export class Bookings {
     clock: Clock,
   ) {
     this.#counters = counters;
+    this.#turns = counters.flatMap(({ turns }) => turns ?? []);
     this.#chargesOf = chargesOf;
     this.#shares = shares;
     this.#clock = clock;
@@ -114,7 +118,7 @@ export class Bookings {
 
   /** Adds a request to a booking's `counts` by name, unless that exceeds `MERGED_FRACTION`. */
   #tryMerge({ deliveries }: Request, counts: Map<string, number>): boolean {
-    if (this.#counters.some(({ turns }) => turns)) return true;
+    if (this.#turns.length > 0) return true;
     const names = deliveries.flatMap((active) => this.#namesOf(active));
     const fits = names.every(([{ limit: { max, perMs } }, name]) => {
       // Twice the limit's pace lets the worker catch up.
@@ -149,19 +153,16 @@ export class Bookings {
   }
 
   #promisedAtMs(active: ActiveDelivery): number {
-    const names = this.#namesOf(active).filter(([{ turns }]) => turns);
-    return Math.min(...names.map(([{ turns }, name]) => turns!.promisedAtMs(active, name)));
+    return Math.min(...this.#turns.map((turns) => turns.promisedAtMs(active)));
   }
 
   /** Sets what the store must be asked for a candidate, and the obstacle if one is known already. */
   #prepare(candidate: Candidate, readsOtherQueues: boolean): void {
     const { active, follows } = candidate;
-    const names = this.#namesOf(active);
     const isCostlyJob = active.placement.mayBeCancelled === true && !active.isAtWork &&
-      names.some(([{ turns }]) => turns);
+      this.#namesOf(active).some(([{ turns }]) => turns);
     // A job that holds up others runs unasked now and then, so that it can notice a cancel.
-    const runsUnasked = isCostlyJob &&
-      names.some(([{ turns }, name]) => turns?.isDueForCheck(active, name));
+    const runsUnasked = isCostlyJob && this.#turns.some((turns) => turns.isDueForCheck(active));
     const inherited = follows.find(({ obstacle }) => obstacle)?.obstacle;
     const charges = runsUnasked || inherited
       ? []
@@ -222,7 +223,7 @@ export class Bookings {
         if (charges.length > 0) this.#lookCounts.set(active, lookCount + 1);
       } else {
         this.#paidAtMs.delete(active);
-        for (const [{ turns }, name] of this.#namesOf(active)) turns?.forget(active, name);
+        for (const turns of this.#turns) turns.forget(active);
       }
     }
     resolve(candidates.filter(({ obstacle }) => !obstacle).map(({ active }) => active));

@@ -23,7 +23,7 @@ import type { Clock } from "../../core/clock.ts";
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { RateLimitGrant } from "../api/rate_limit_store.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
-import { costOf, type Counter, type Refusal } from "./counters.ts";
+import { costOf, type Counter, counterNameFor, type Refusal } from "./counters.ts";
 import type { SharedLimit } from "./shared_limit.ts";
 import type { SlidingWindows } from "./sliding_window.ts";
 
@@ -82,7 +82,7 @@ interface LargeTurn {
 export class CostTurns {
   /** A moving average of the costs above 0. It starts low, so a first large message is costly. */
   meanCost = 1;
-  readonly #counter: Counter;
+  readonly counter: Counter;
   readonly #windows: SlidingWindows;
   readonly #clock: Clock;
   readonly #store: SharedLimit | undefined;
@@ -96,7 +96,7 @@ export class CostTurns {
   #ownTurn = { renewAtMs: -Infinity, untilMs: -Infinity };
 
   constructor(counter: Counter, windows: SlidingWindows, clock: Clock, store?: SharedLimit) {
-    this.#counter = counter;
+    this.counter = counter;
     this.#windows = windows;
     this.#clock = clock;
     this.#store = store;
@@ -114,7 +114,7 @@ export class CostTurns {
 
   /** The number of messages that the worker may hold before it knows whether they fit. */
   get maxUnasked(): number {
-    return Math.max(1, Math.floor(LARGE_FRACTION * this.#counter.limit.max / this.meanCost));
+    return Math.max(1, Math.floor(LARGE_FRACTION * this.counter.limit.max / this.meanCost));
   }
 
   /** True from the refusal of a large message until a while after its next try is due. */
@@ -124,44 +124,45 @@ export class CostTurns {
 
   /** Returns a delivery's cost, and adds it to the mean the first time. */
   weigh(active: ActiveDelivery): number {
-    const cost = costOf(this.#counter, active);
+    const cost = costOf(this.counter, active);
     if (!this.#inMean.has(active)) this.meanCost += (cost - this.meanCost) * MEAN_WEIGHT;
     this.#inMean.add(active);
     return cost;
   }
 
   /** Returns the time that a delivery was promised, or Infinity if it has not been refused. */
-  promisedAtMs(active: ActiveDelivery, name: string): number {
-    return this.#promiseOf(active, name)?.atMs ?? Infinity;
+  promisedAtMs(active: ActiveDelivery): number {
+    return this.#promiseOf(active)?.atMs ?? Infinity;
   }
 
-  isOvertaken(active: ActiveDelivery, name: string): boolean {
-    return this.promisedAtMs(active, name) <= this.#clock.elapsed();
+  #isOvertaken(active: ActiveDelivery): boolean {
+    return this.promisedAtMs(active) <= this.#clock.elapsed();
   }
 
   /** Returns true if a delivery has taken the turn, or is large and takes it at its next try. */
-  hasTakenTurn(active: ActiveDelivery, name: string): boolean {
-    return this.#promiseOf(active, name)?.checkedAtMs !== undefined ||
-      (this.#isLarge(active) && this.isOvertaken(active, name));
+  hasTakenTurn(active: ActiveDelivery): boolean {
+    return this.#promiseOf(active)?.checkedAtMs !== undefined ||
+      (this.#isLarge(active) && this.#isOvertaken(active));
   }
 
   /**
    * Returns true if a delivery ignores the claims of higher queues, which are waiting for its turn.
    * Only the holder of the large turn does, or a whole backlog could pass those queues.
    */
-  ignoresClaims(active: ActiveDelivery, name: string): boolean {
-    if (!this.#isLarge(active) || !this.isOvertaken(active, name)) return false;
-    return this.#largeTurns.get(name)?.promise === this.#promiseOf(active, name);
+  ignoresClaims(active: ActiveDelivery): boolean {
+    if (!this.#isLarge(active) || !this.#isOvertaken(active)) return false;
+    const name = counterNameFor(this.counter, active)!;
+    return this.#largeTurns.get(name)?.promise === this.#promiseOf(active);
   }
 
   /** Returns true for a large delivery that has been promised a start. */
-  awaitsTurn(active: ActiveDelivery, name: string): boolean {
-    return this.#promiseOf(active, name) !== undefined && this.#isLarge(active);
+  awaitsTurn(active: ActiveDelivery): boolean {
+    return this.#promiseOf(active) !== undefined && this.#isLarge(active);
   }
 
   /** Returns true once for each renewal of a delivery's turn, so that it can check for a cancel. */
-  isDueForCheck(active: ActiveDelivery, name: string): boolean {
-    const promise = this.#promiseOf(active, name);
+  isDueForCheck(active: ActiveDelivery): boolean {
+    const promise = this.#promiseOf(active);
     const nowMs = this.#clock.elapsed();
     if (promise?.checkedAtMs === undefined || nowMs < promise.checkedAtMs + RENEW_TURN_MS) {
       return false;
@@ -170,34 +171,34 @@ export class CostTurns {
     return true;
   }
 
-  #standingOf(active: ActiveDelivery, name: string): Standing {
-    if (!this.isOvertaken(active, name)) return "ordinary";
-    return this.#isLarge(active) || this.#patienceMs(active, name) <= 0 ? "insisting" : "yielding";
+  #standingOf(active: ActiveDelivery): Standing {
+    if (!this.#isOvertaken(active)) return "ordinary";
+    return this.#isLarge(active) || this.#patienceMs(active) <= 0 ? "insisting" : "yielding";
   }
 
   /** Returns how much longer an overtaken delivery would wait for large turns. */
-  #patienceMs(active: ActiveDelivery, name: string): number {
-    return (this.#promiseOf(active, name)!.yieldsUntilMs ?? Infinity) - this.#clock.elapsed();
+  #patienceMs(active: ActiveDelivery): number {
+    return (this.#promiseOf(active)!.yieldsUntilMs ?? Infinity) - this.#clock.elapsed();
   }
 
   /** Returns the name of the turn that holds a delivery back while it is paused, if there is one. */
   turnAheadOf(active: ActiveDelivery, name: string): string | undefined {
-    const standing = this.#standingOf(active, name);
+    const standing = this.#standingOf(active);
     if (standing === "insisting") return undefined;
     return standing === "ordinary" ? turnNameOf(name) : largeTurnNameOf(name);
   }
 
   /** Returns how long a delivery is known to wait for another message's turn, or 0. */
   turnWaitMs(active: ActiveDelivery, name: string): number {
-    const standing = this.#standingOf(active, name);
+    const standing = this.#standingOf(active);
     if (standing === "ordinary") return this.#pausedMs(turnNameOf(name));
     const large = this.#largeTurns.get(name);
-    const isBehindOlder = large && large.promisedAtMs < this.promisedAtMs(active, name);
+    const isBehindOlder = large && large.promisedAtMs < this.promisedAtMs(active);
     const behindOlderMs = isBehindOlder ? Math.max(0, large.untilMs - this.#clock.elapsed()) : 0;
     if (standing === "insisting") return behindOlderMs;
     const yieldsMs = Math.min(
       this.#pausedMs(largeTurnNameOf(name)),
-      this.#patienceMs(active, name),
+      this.#patienceMs(active),
     );
     return Math.max(behindOlderMs, yieldsMs);
   }
@@ -208,13 +209,13 @@ export class CostTurns {
   }
 
   #isLarge(active: ActiveDelivery): boolean {
-    return costOf(this.#counter, active) > LARGE_FRACTION * this.#counter.limit.max;
+    return costOf(this.counter, active) > LARGE_FRACTION * this.counter.limit.max;
   }
 
   /** Refuses a delivery because another message has the turn for `waitMs`. */
   refuseForTurn(active: ActiveDelivery, name: string, waitMs: number): Refusal {
-    const patienceMs = PERIODS_BEHIND_A_TURN * this.#counter.limit.perMs;
-    const promise = this.#promiseOf(active, name) ?? this.#promise(active, name, patienceMs);
+    const patienceMs = PERIODS_BEHIND_A_TURN * this.counter.limit.perMs;
+    const promise = this.#promiseOf(active) ?? this.#promise(active, patienceMs);
     const nowMs = this.#clock.elapsed();
     if (promise.atMs <= nowMs) promise.yieldsUntilMs ??= nowMs + patienceMs;
     return this.#refusal(active, name, waitMs, promise);
@@ -223,19 +224,19 @@ export class CostTurns {
   /** Refuses a delivery whose cost fits only after `waitMs`. If overtaken, it takes the turn. */
   refuseForRoom(active: ActiveDelivery, name: string, waitMs: number): Refusal {
     const nowMs = this.#clock.elapsed();
-    const promise = this.#promiseOf(active, name) ?? this.#promise(active, name, waitMs);
+    const promise = this.#promiseOf(active) ?? this.#promise(active, waitMs);
     if (promise.atMs <= nowMs) this.#takeTurn(active, name, waitMs, promise);
     promise.atMs = Math.min(promise.atMs, nowMs + waitMs);
     return this.#refusal(active, name, waitMs, promise);
   }
 
   /** Called when a delivery has got its cost, or leaves the worker until a booked time. */
-  forget(active: ActiveDelivery, name: string): void {
-    if (this.#promises.size > 0) this.#promises.delete(promiseKeyOf(active, name));
+  forget(active: ActiveDelivery): void {
+    if (this.#promises.size > 0) this.#promises.delete(promiseKeyOf(this.counter, active));
   }
 
   #takeTurn(active: ActiveDelivery, name: string, waitMs: number, promise: PromisedStart): void {
-    const { perMs } = this.#counter.limit;
+    const { perMs } = this.counter.limit;
     const nowMs = this.#clock.elapsed();
     const graceMs = Math.min(Math.max(GRACE.fraction * perMs, GRACE.minMs), GRACE.maxMs);
     const forMs = Math.ceil(Math.min(waitMs, TURN_LEASE_MS) + graceMs);
@@ -257,9 +258,9 @@ export class CostTurns {
   }
 
   #refusal(active: ActiveDelivery, name: string, waitMs: number, promise: PromisedStart): Refusal {
-    const { limit } = this.#counter;
+    const { limit } = this.counter;
     const nowMs = this.#clock.elapsed();
-    const cost = costOf(this.#counter, active);
+    const cost = costOf(this.counter, active);
     const isCostly = cost > COSTLY_FACTOR * this.meanCost;
     if (!isCostly) {
       const wasClosed = nowMs < this.#closedUntilMs;
@@ -275,15 +276,17 @@ export class CostTurns {
     return { limit, name, waitMs, cost, shortage: { retryMs, isCostly, hasTurn } };
   }
 
-  #promiseOf(active: ActiveDelivery, name: string): PromisedStart | undefined {
-    return this.#promises.size > 0 ? this.#promises.get(promiseKeyOf(active, name)) : undefined;
+  #promiseOf(active: ActiveDelivery): PromisedStart | undefined {
+    return this.#promises.size > 0
+      ? this.#promises.get(promiseKeyOf(this.counter, active))
+      : undefined;
   }
 
-  #promise(active: ActiveDelivery, name: string, afterMs: number): PromisedStart {
-    const { perMs } = this.#counter.limit;
+  #promise(active: ActiveDelivery, afterMs: number): PromisedStart {
+    const { perMs } = this.counter.limit;
     const latestMs = this.#isLarge(active) ? MAX_PERIODS_BEFORE_LARGE_TURN * perMs : Infinity;
     const promise = { atMs: this.#clock.elapsed() + Math.min(afterMs, latestMs) };
-    this.#promises.set(promiseKeyOf(active, name), promise);
+    this.#promises.set(promiseKeyOf(this.counter, active), promise);
     return promise;
   }
 }
@@ -297,6 +300,6 @@ function largeTurnNameOf(counterName: string): string {
   return `>>${counterName}`;
 }
 
-function promiseKeyOf({ message }: ActiveDelivery, name: string): string {
-  return `${name}\n${message.messageId}`;
+function promiseKeyOf(counter: Counter, active: ActiveDelivery): string {
+  return `${counterNameFor(counter, active)}\n${active.message.messageId}`;
 }

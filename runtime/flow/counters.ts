@@ -81,17 +81,3 @@ export function keyedNameFor(
 export function counterNameFor(counter: Counter, active: ActiveDelivery): string | undefined {
   return costOf(counter, active) > 0 ? keyedNameFor(counter, active) : undefined;
 }
-
-/** Groups deliveries by the name under which they count, omitting refused and exempt ones. */
-export function groupByCounterName(
-  counter: Counter,
-  deliveries: readonly ActiveDelivery[],
-  refused: ReadonlySet<ActiveDelivery>,
-): Map<string, ActiveDelivery[]> {
-  const groups = Map.groupBy(
-    deliveries,
-    (active) => refused.has(active) ? undefined : counterNameFor(counter, active),
-  );
-  groups.delete(undefined);
-  return groups as Map<string, ActiveDelivery[]>;
-}

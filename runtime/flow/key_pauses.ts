@@ -10,7 +10,7 @@
 import type { Clock } from "../../core/clock.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
-import { costOf, type Counter, keyedNameFor, type Refusal, type Refuse } from "./counters.ts";
+import { costOf, type Counter, keyedNameFor, type Refusal } from "./counters.ts";
 import type { KeyClaims } from "./key_claims.ts";
 import type { SharedLimit } from "./shared_limit.ts";
 import type { SlidingWindows } from "./sliding_window.ts";
@@ -83,35 +83,21 @@ export class KeyPauses {
     this.#keyClaims.claim(name, wait, store);
   }
 
-  /**
-   * Refuses the deliveries whose tenant or key this client knows to be paused or claimed, and adds
-   * them to `refused`.
-   */
-  refuse(
-    deliveries: readonly ActiveDelivery[],
-    refused: Set<ActiveDelivery>,
-    onRefused: Refuse,
-    ignoresClaims: (active: ActiveDelivery) => boolean,
-  ): void {
-    for (const active of deliveries) {
-      const refusal = this.#refusalOfTenant(active);
-      if (refusal === undefined) continue;
-      refused.add(active);
-      onRefused(active, refusal);
-    }
+  /** Returns a refusal if this client knows a delivery's tenant or key to be paused or claimed. */
+  refusalOf(active: ActiveDelivery, ignoresClaims: boolean): Refusal | undefined {
+    const ofTenant = this.#refusalOfTenant(active);
+    if (ofTenant) return ofTenant;
     for (const counter of this.#keyedCounters) {
-      for (const active of deliveries) {
-        const name = refused.has(active) ? undefined : keyedNameFor(counter, active);
-        const refusal = name === undefined ? undefined : this.#refusalOfKey(counter, name);
-        if (refusal === undefined) continue;
-        const cost = costOf(counter, active);
-        // A pause stops a free message too. A claim concerns only the quota.
-        const isClaim = !refusal.isPause;
-        if (isClaim && (cost === 0 || ignoresClaims(active))) continue;
-        refused.add(active);
-        onRefused(active, counter.limit.cost ? { ...refusal, cost } : refusal);
-      }
+      const name = keyedNameFor(counter, active);
+      const refusal = name === undefined ? undefined : this.#refusalOfKey(counter, name);
+      if (refusal === undefined) continue;
+      const cost = costOf(counter, active);
+      // A pause stops a free message too. A claim concerns only the quota.
+      const isClaim = !refusal.isPause;
+      if (isClaim && (cost === 0 || ignoresClaims)) continue;
+      return counter.limit.cost ? { ...refusal, cost } : refusal;
     }
+    return undefined;
   }
 
   #refusalOfTenant({ placement: { key }, finalFailure }: ActiveDelivery): Refusal | undefined {

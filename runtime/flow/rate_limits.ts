@@ -35,7 +35,6 @@ import {
   type Counter,
   counterNameFor,
   counterNameOf,
-  groupByCounterName,
   type Refusal,
   type Refuse,
 } from "./counters.ts";
@@ -73,8 +72,9 @@ export class RateLimits {
   readonly #env: SharedLimitEnvironment;
   readonly #localCounters: LocalCounter[] = [];
   readonly #sharedCounters: SharedCounter[] = [];
-  /** The local and shared limits that have a cost. */
-  readonly #costCounters: (Counter & { readonly turns: CostTurns })[] = [];
+  readonly #allCounters: readonly AnyCounter[];
+  /** The turns of the local and shared limits that have a cost. */
+  readonly #turns: CostTurns[] = [];
   readonly #bookings: Bookings;
   /** Set if `priority` has weights, and a shared limit has no key. */
   readonly #shares: QuotaShares | undefined;
@@ -108,7 +108,7 @@ export class RateLimits {
       const turns = limit.cost && new CostTurns(counter, windows, env.clock, shared);
       if (shared) this.#sharedCounters.push({ ...counter, store: shared, turns });
       else this.#localCounters.push({ ...counter, turns });
-      if (turns) this.#costCounters.push({ ...counter, turns });
+      if (turns) this.#turns.push(turns);
     });
     const totals = this.#sharedCounters.filter(({ limit }) => !limit.key);
     if (weights && totals.length > 0) {
@@ -120,7 +120,8 @@ export class RateLimits {
     }
     this.#sharedCounters.sort(keyedFirst);
     // A message whose own key is full must not take the turn of a limit for all keys.
-    if (this.#costCounters.length > 0) this.#localCounters.sort(keyedFirst);
+    if (this.#turns.length > 0) this.#localCounters.sort(keyedFirst);
+    this.#allCounters = [...this.#localCounters, ...this.#sharedCounters];
     const keyClaims = strictOrder && new KeyClaims(queue, strictOrder, windows, env.clock);
     const allChargesOf = (active: ActiveDelivery): Charge[] =>
       this.#sharedCounters.flatMap((counter) =>
@@ -146,7 +147,7 @@ export class RateLimits {
 
   /** True if a message with a large cost was recently refused, and may still wait for its turn. */
   get hasLargeWaiting(): boolean {
-    return this.#costCounters.some(({ turns }) => turns.hasLargeWaiting);
+    return this.#turns.some((turns) => turns.hasLargeWaiting);
   }
 
   /** True if the queue has used up its weight's share of a shared quota. */
@@ -156,8 +157,7 @@ export class RateLimits {
 
   /** Returns true if any of the limits counts this delivery. */
   appliesTo(active: ActiveDelivery): boolean {
-    const applies = (counter: Counter): boolean => counterNameFor(counter, active) !== undefined;
-    return this.#localCounters.some(applies) || this.#sharedCounters.some(applies);
+    return this.#allCounters.some((counter) => counterNameFor(counter, active) !== undefined);
   }
 
   /** Returns the names under which the limits count this delivery. */
@@ -200,43 +200,35 @@ export class RateLimits {
   /** Returns how many messages the worker may hold for which it has yet to ask. A batch may fill. */
   receivable(batchSize: number): number {
     let { left } = this.allowance();
-    for (const { limit, turns } of this.#costCounters) {
-      if (!limit.key) left = Math.min(left, Math.max(turns.maxUnasked, batchSize));
+    for (const { counter, maxUnasked } of this.#turns) {
+      if (!counter.limit.key) left = Math.min(left, Math.max(maxUnasked, batchSize));
     }
     return left;
   }
 
   /** Returns how many starts of a limit the queue's average message counts as. */
   meanCostOf(limit: RateLimitOptions): number {
-    return this.#costCounters.find((counter) => counter.limit === limit)?.turns.meanCost ?? 1;
+    return this.#turns.find(({ counter }) => counter.limit === limit)?.meanCost ?? 1;
   }
 
   /** Returns true if other messages are held back, or are about to be, until this delivery's cost fits. */
   hasTakenTurn(active: ActiveDelivery): boolean {
-    return this.#costCounters.some((counter) =>
-      counter.turns.hasTakenTurn(active, counterNameFor(counter, active) ?? "")
-    );
+    return this.#turns.some((turns) => turns.hasTakenTurn(active));
   }
 
   /** Returns true if a delivery need not yield to the higher queues of `priority`. */
   #ignoresClaims(active: ActiveDelivery): boolean {
-    return this.#costCounters.some((counter) =>
-      counter.turns.ignoresClaims(active, counterNameFor(counter, active) ?? "")
-    );
+    return this.#turns.some((turns) => turns.ignoresClaims(active));
   }
 
   /** Returns true if a delivery with a large cost would lose its promised start by leaving. */
   awaitsTurn(active: ActiveDelivery): boolean {
-    return this.#costCounters.some((counter) =>
-      counter.turns.awaitsTurn(active, counterNameFor(counter, active) ?? "")
-    );
+    return this.#turns.some((turns) => turns.awaitsTurn(active));
   }
 
   /** Called when a delivery leaves the worker until a booked time. */
   forgetPromises(active: ActiveDelivery): void {
-    for (const counter of this.#costCounters) {
-      counter.turns.forget(active, counterNameFor(counter, active) ?? "");
-    }
+    for (const turns of this.#turns) turns.forget(active);
   }
 
   /**
@@ -292,31 +284,22 @@ export class RateLimits {
     hasGrants: boolean = false,
   ): readonly ActiveDelivery[] {
     const refused = new Set<ActiveDelivery>();
-    if (this.#windows.hasPauses) {
-      const ignoresClaims = (active: ActiveDelivery): boolean =>
-        hasGrants || this.#ignoresClaims(active);
-      this.keyPauses.refuse(deliveries, refused, onRefused, ignoresClaims);
+    const refuse: Refuse = (active, refusal) => {
+      refused.add(active);
+      onRefused(active, refusal);
+    };
+    for (const active of this.#windows.hasPauses ? deliveries : []) {
+      const refusal = this.keyPauses.refusalOf(active, hasGrants || this.#ignoresClaims(active));
+      if (refusal) refuse(active, refusal);
     }
-    const counted = this.#costCounters.length === 0
+    const counted = this.#turns.length === 0
       ? deliveries
       : deliveries.filter((active) => refused.has(active) || !this.#checksForCancel(active));
     for (const counter of this.#localCounters) {
-      const { limit } = counter;
-      for (const [name, group] of groupByCounterName(counter, counted, refused)) {
-        if (counter.turns) {
-          this.#refuseUnfitting(counter, name, group, (active, refusal) => {
-            refused.add(active);
-            onRefused(active, refusal);
-          });
-          continue;
-        }
-        const { left, waitMs, undecided } = this.#localCapacity(limit, name);
-        for (const active of group.slice(left)) {
-          refused.add(active);
-          // If the rest of the group takes the last starts, `waitMs` is still 0. The next try then
-          // finds the real wait.
-          onRefused(active, { limit, name, waitMs, undecided });
-        }
+      const nameOf = (active: ActiveDelivery): string | undefined =>
+        refused.has(active) ? undefined : counterNameFor(counter, active);
+      for (const [name, group] of Map.groupBy(counted, nameOf)) {
+        if (name !== undefined) this.#refuseUnfitting(counter, name, group, refuse);
       }
     }
     return refused.size === 0 ? deliveries : deliveries.filter((active) => !refused.has(active));
@@ -325,9 +308,7 @@ export class RateLimits {
   /** A job that holds up others runs as far as the user's code now and then, to notice a cancel. */
   #checksForCancel(active: ActiveDelivery): boolean {
     if (!active.placement.mayBeCancelled) return false;
-    const isDue = this.#localCounters.some((counter) =>
-      counter.turns?.isDueForCheck(active, counterNameFor(counter, active) ?? "")
-    );
+    const isDue = this.#localCounters.some(({ turns }) => turns?.isDueForCheck(active));
     if (isDue) this.#cancelChecks.add(active);
     return this.#cancelChecks.has(active);
   }
@@ -337,22 +318,24 @@ export class RateLimits {
     return this.#cancelChecks.delete(active);
   }
 
-  /** Refuses those of a name's deliveries whose cost does not fit into a local limit now. */
+  /** Refuses those of a name's deliveries that do not fit into a local limit now. */
   #refuseUnfitting(
     counter: LocalCounter,
     name: string,
     group: readonly ActiveDelivery[],
     onRefused: Refuse,
   ): void {
-    const { limit } = counter;
-    const turns = counter.turns!;
-    let { left } = this.#localCapacity(limit, name);
+    const { limit, turns } = counter;
+    let { left, waitMs, undecided } = this.#localCapacity(limit, name);
     for (const active of group) {
-      const cost = turns.weigh(active);
-      const turnMs = turns.turnWaitMs(active, name);
-      if (turnMs > 0) onRefused(active, turns.refuseForTurn(active, name, turnMs));
+      const cost = turns?.weigh(active) ?? 1;
+      const turnMs = turns?.turnWaitMs(active, name) ?? 0;
+      if (turnMs > 0) onRefused(active, turns!.refuseForTurn(active, name, turnMs));
       else if (cost <= left) left -= cost;
-      else onRefused(active, this.#refusalOfCost(counter, name, active));
+      else if (turns) onRefused(active, this.#refusalOfCost(counter, name, active));
+      // If the rest of the group takes the last starts, `waitMs` is still 0. The next try then
+      // finds the real wait.
+      else onRefused(active, { limit, name, waitMs, undecided });
     }
   }
 
@@ -397,9 +380,7 @@ export class RateLimits {
     this.openGrants?.open(deliveries);
     for (const active of this.#localCounters.length > 0 ? deliveries : []) {
       if (this.#cancelChecks.has(active)) continue;
-      for (const counter of this.#localCounters) {
-        counter.turns?.forget(active, counterNameFor(counter, active) ?? "");
-      }
+      for (const { turns } of this.#localCounters) turns?.forget(active);
       this.#windows.reserve(active, this.#localChargesOf(active));
     }
   }
@@ -440,10 +421,6 @@ export class RateLimits {
     for (const { limit, name, store } of this.#sharedCounters) {
       if (!limit.key) store.pause(name, forMs);
     }
-  }
-
-  get #allCounters(): AnyCounter[] {
-    return [...this.#localCounters, ...this.#sharedCounters];
   }
 
   #localCapacity(limit: Pick<RateLimitOptions, "max" | "perMs">, name: string): Capacity {

@@ -13,15 +13,14 @@
 import { type Candidate, type Charge, isAmple, type Obstacle } from "./charges.ts";
 import { UNREACHABLE_MAX } from "../api/queue_options.ts";
 import type { Room } from "./shared_limit.ts";
-import type { Granted } from "./spare_starts.ts";
 
 /** One window during one booking. */
 interface Account extends Pick<Charge, "counter" | "name" | "shareMax"> {
   readonly charges: Map<Candidate, Charge>;
   /** What the chosen deliveries leave. Infinity if the window has not been looked at. */
   room: number;
-  /** What the booking has taken, if the limit has spare starts. */
-  granted?: Granted | undefined;
+  /** The starts that the booking has taken. */
+  taken: number;
   /** The store's answers since the last take, by the size class of the cost that was asked for. */
   readonly looks: Map<number, Promise<Room>>;
 }
@@ -57,9 +56,9 @@ export async function lookThenTake(candidates: readonly Candidate[]): Promise<vo
     if (failing) candidate.obstacle = { charge: failing, waitMs: () => 0 };
   }
   for (const account of accounts) {
-    const { counter: { store }, name, shareMax, granted } = account;
+    const { counter: { store }, name, shareMax, taken } = account;
     const usedCount = totalOf(dueOf(account));
-    if (granted) store.spares!.keep(granted, usedCount);
+    if (taken > usedCount) store.spares?.keep(taken - usedCount);
     // A share is not worth delaying or wasting a grant, so it is only counted, and afterwards.
     if (shareMax && usedCount > 0) {
       void store.take(name, { count: usedCount, max: UNREACHABLE_MAX });
@@ -74,7 +73,7 @@ function openAccounts(candidates: readonly Candidate[]): Map<Charge, Account> {
     for (const charge of candidate.charges) {
       const { counter, name } = charge;
       const account = byWindow.get(`${counter.index} ${name}`) ??
-        { ...charge, charges: new Map(), room: Infinity, looks: new Map() };
+        { ...charge, charges: new Map(), room: Infinity, taken: 0, looks: new Map() };
       byWindow.set(`${counter.index} ${name}`, account);
       accountOf.set(charge, account);
       account.charges.set(candidate, charge);
@@ -138,19 +137,13 @@ async function takeFrom(account: Account): Promise<void> {
     store.remainingWaitMs(name) > 0
       ? 0
       : await store.take(name, { count, ...turns && { whole: true } });
-  account.granted = await store.spares?.take(total, fromStore);
-  const taken = account.granted?.count ?? await fromStore(total);
+  account.taken = await (store.spares?.take(total, fromStore) ?? fromStore(total));
   looks.clear();
-  // If another worker has taken some of the room, the rest may still suffice for some deliveries,
-  // whose grants from other windows would otherwise be wasted.
-  const left = turns && taken === 0 ? store.unusedOf(name) ?? 0 : 0;
-  const triesAgain = left > 0 && left < total;
-  let room = triesAgain ? left : taken;
+  let room = account.taken;
   for (const [candidate, charge] of due) {
     if (charge.cost <= room) room -= charge.cost;
     else candidate.obstacle = obstacleOf(account, charge);
   }
-  if (triesAgain) await takeFrom(account);
 }
 
 function dueOf({ charges }: Account): [Candidate, Charge][] {

@@ -15,18 +15,16 @@ import type { Clock } from "../../core/clock.ts";
  */
 const LIFETIME = { fraction: 0.05, maxMs: 250 } as const;
 
-/** Starts that a store has granted, at `atMs` or later, by `Clock.elapsed`. */
-export interface Granted {
-  readonly count: number;
-  readonly atMs: number;
-}
-
-/** One queue's spare starts of a shared limit without a key. */
+/**
+ * One queue's spare starts of a shared limit without a key. The queue makes one booking at a time, so
+ * `keep` always returns starts of the last `take`.
+ */
 export class SpareStarts {
   readonly lifetimeMs: number;
   readonly #clock: Clock;
-  /** The oldest come first. */
-  #spares: Granted[] = [];
+  #count = 0;
+  /** When the store granted the oldest of them, by `Clock.elapsed`. They all expire with that one. */
+  #grantedAtMs = -Infinity;
 
   constructor(clock: Clock, perMs: number) {
     this.#clock = clock;
@@ -34,29 +32,21 @@ export class SpareStarts {
   }
 
   get count(): number {
-    if (this.#spares.length === 0) return 0;
-    const nowMs = this.#clock.elapsed();
-    this.#spares = this.#spares.filter(({ atMs }) => nowMs - atMs <= this.lifetimeMs);
-    return this.#spares.reduce((sum, { count }) => sum + count, 0);
+    return this.#clock.elapsed() - this.#grantedAtMs <= this.lifetimeMs ? this.#count : 0;
   }
 
   /** Takes up to `wanted` starts: the spare ones, and then those that `fromStore` grants. */
-  async take(wanted: number, fromStore: (count: number) => Promise<number>): Promise<Granted> {
-    const spareCount = Math.min(wanted, this.count);
-    const oldestAtMs = this.#spares[0]?.atMs;
-    for (let missing = spareCount; missing > 0;) {
-      const { count, atMs } = this.#spares.shift()!;
-      if (count > missing) this.#spares.unshift({ count: count - missing, atMs });
-      missing -= count;
-    }
-    const newCount = spareCount < wanted ? await fromStore(wanted - spareCount) : 0;
-    return { count: spareCount + newCount, atMs: oldestAtMs ?? this.#clock.elapsed() };
+  async take(wanted: number, fromStore: (count: number) => Promise<number>): Promise<number> {
+    const { count } = this;
+    this.#count = Math.max(0, count - wanted);
+    if (count >= wanted) return wanted;
+    const newCount = await fromStore(wanted - count);
+    if (count === 0) this.#grantedAtMs = this.#clock.elapsed();
+    return count + newCount;
   }
 
-  /** Keeps what is left of a grant, of which `usedCount` starts were used. */
-  keep({ count, atMs }: Granted, usedCount: number): void {
-    if (count <= usedCount) return;
-    this.#spares.push({ count: count - usedCount, atMs });
-    this.#spares.sort((a, b) => a.atMs - b.atMs);
+  /** Keeps starts that were taken, but not used. */
+  keep(count: number): void {
+    this.#count += count;
   }
 }

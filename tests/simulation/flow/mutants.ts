@@ -108,8 +108,8 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
     name: "starts what the store has not granted",
     file: "runtime/flow/look_then_take.ts",
     symbol: "takeFrom",
-    text: `left : taken`,
-    instead: `left : taken + 1`,
+    text: `let room = account.taken`,
+    instead: `let room = account.taken + 1`,
     seed: 31,
   },
   {

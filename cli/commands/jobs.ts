@@ -17,6 +17,7 @@ import {
   locationOf,
   searchJobs,
 } from "@bq/core/operations";
+import type { OutboxWriterStore } from "@bq/core/outbox";
 import { type CommandUnknownOpts, Option } from "@commander-js/extra-typings";
 import { examples } from "../terminal/arguments.ts";
 import { confirm } from "../steps/consent.ts";
@@ -26,6 +27,7 @@ import {
   FAILURES_EXPIRE,
   filterOf,
   hasOutdatedPartError,
+  IN_OUTBOX,
   isUnfinished,
   JOB_STATES,
   jobProgress,
@@ -122,7 +124,7 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
     .addHelpText("after", examples("bq jobs show export-4711"))
     .action(async (id) => {
       const bq = await session.companionClient("show a job");
-      const job = await requireJob(session, bq, id, "show");
+      const job = await requireJob(session, bq, id, "show", await session.outboxForJobs());
       if (out.json) out.jsonLine(job);
       else printJob(session, bq, job);
     });
@@ -261,8 +263,13 @@ async function requireJob(
   bq: BabelQueue,
   id: string,
   verb: string,
+  outbox: OutboxWriterStore | undefined,
 ): Promise<JobDetails> {
-  const job = await findJob(bq, id, { ...await session.queues(), signal: session.io.signal });
+  const job = await findJob(bq, id, {
+    ...await session.queues(),
+    outbox,
+    signal: session.io.signal,
+  });
   if (job !== undefined) return job;
   throw new UsageError(withCompanionHint(session, `Cannot ${verb} job '${id}': ${NO_RECORD}`));
 }
@@ -283,6 +290,7 @@ function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
     URN: job.urn,
     Queue: job.queue,
     State: sinceMs === undefined ? state : `${state} for ${age(sinceMs)}`,
+    Outbox: job.outboxRow && IN_OUTBOX,
     Due: dueAtMs !== undefined && `${utc(dueAtMs)} (${due(dueAtMs)})`,
     Worker: job.worker,
     Attempt: attempt > 0 && number(attempt),
@@ -349,7 +357,8 @@ async function runCancel(session: Session, id: string, options: WriterOptions): 
   const { yes, dryRun = false } = options;
   checkCanAsk(session, options);
   const bq = await session.companionClient("cancel a job");
-  const job = await requireJob(session, bq, id, "cancel");
+  const outbox = await session.outboxForJobs();
+  const job = await requireJob(session, bq, id, "cancel", outbox);
   // Allow a job that is already cancelled: repeating a cancel completes one that failed partway.
   if (!isUnfinished(job) && job.state !== "cancelled") {
     throw new Error(`Cannot cancel job '${id}': it has already finished (state: ${job.state})`);
@@ -367,7 +376,7 @@ async function runCancel(session: Session, id: string, options: WriterOptions): 
   print(`  ${cancelEffect(job)}`);
   if (!yes && !dryRun) await confirm(session, "Cancel the job?");
   session.io.signal.throwIfAborted();
-  const cancelled = !dryRun && await cancelJob(bq, id, queueScope);
+  const cancelled = !dryRun && await cancelJob(bq, id, { ...queueScope, outbox });
   if (out.json) out.jsonLine({ ...job, ...locationJson(session, location), dryRun, cancelled });
   else if (dryRun) out.note("Dry run: nothing was changed.");
   else out.line(cancelled ? `Cancelled '${id}'.` : `Job '${id}' had already finished.`);

@@ -65,7 +65,7 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
         ...options,
         ...queueScope,
         application,
-        outbox: await outboxOf(session) || undefined,
+        outbox: await session.outboxForJobs(),
         label,
         metricsToken,
         guessesCompanion,
@@ -81,17 +81,6 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
       const demo = await startDemo();
       await runInspector(session, demo.bq, { ...options, write: true }).finally(() => demo.stop());
     });
-}
-
-/** Returns the config's outbox store. One that belongs with another broker only causes a warning. */
-async function outboxOf(session: Session): ReturnType<Session["outbox"]> {
-  try {
-    return await session.outbox();
-  } catch (error) {
-    if (!(error instanceof UsageError)) throw error;
-    session.out.problem("warning", error.message);
-    return undefined;
-  }
 }
 
 /**

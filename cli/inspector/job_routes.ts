@@ -32,7 +32,7 @@ import { createPlanningSignal, requireWrite } from "./writing.ts";
 
 /** Adds the job routes. Retry and cancel are refused unless the `write` option is set. */
 export function addJobRoutes(app: Hono, site: Site): void {
-  const { bq, options: { queues } } = site;
+  const { bq, options: { queues, outbox } } = site;
 
   app.get("/jobs", async (c) => {
     if (!hasCompanion(bq)) return c.html(jobsWithoutCompanion(site));
@@ -99,7 +99,7 @@ export function addJobRoutes(app: Hono, site: Site): void {
   });
 
   app.get("/cancel", requireWrite(site), async (c) => {
-    const job = await beforeChange("cancel the job", requireStartedJob(c, site));
+    const job = await beforeChange("cancel the job", requireJob(c, site));
     // The dry run throws if an unfinished part of the job is in a queue outside `queues`.
     await beforeChange("cancel the job", cancelJob(bq, job.id, { queues, dryRun: true }));
     if (isUnfinished(job)) return c.html(cancelPage(site, job));
@@ -108,8 +108,8 @@ export function addJobRoutes(app: Hono, site: Site): void {
   });
 
   app.post("/cancel", requireWrite(site), async (c) => {
-    const { id } = await beforeChange("cancel the job", requireStartedJob(c, site));
-    const isCancelled = await duringChange("cancel the job", cancelJob(bq, id, { queues }));
+    const { id } = await beforeChange("cancel the job", requireJob(c, site));
+    const isCancelled = await duringChange("cancel the job", cancelJob(bq, id, { queues, outbox }));
     // If the job had finished, `GET /cancel` says so.
     return c.redirect(site.link(isCancelled ? "jobs" : "cancel", { id }), 303);
   });
@@ -130,15 +130,6 @@ async function readRetryScope(c: Context, site: Site): Promise<RetryScope> {
   }
   const { id } = await requireJob(c, site);
   return { id };
-}
-
-/** Like `requireJob`, for a cancel, which cannot reach a job that is still in the outbox. */
-async function requireStartedJob(c: Context, site: Site): Promise<JobDetails> {
-  const job = await requireJob(c, site);
-  if (job.outboxRow === undefined) return job;
-  const message = `Cannot cancel the job '${job.id}': it is still in the outbox. ` +
-    "Use jobs.cancel() in your application.";
-  throw new HTTPException(409, { message });
 }
 
 /** Loads the job that the request's `id` names. Only this inspector's queues are considered. */

@@ -55,7 +55,7 @@ export interface InspectorOptions {
   readonly hosts?: readonly string[];
   /** Names this broker on every page, optionally with a colour: `staging` or `production:red`. */
   readonly label?: string | undefined;
-  /** Your outbox store. With it, a job that still waits in the outbox is found by its id. */
+  /** Your outbox store. With it, you can find and cancel a job that still waits there. */
   readonly outbox?: OutboxWriterStore | undefined;
   /** Validates edited data before it is republished. Throw to reject the edit. */
   check?(urn: string, data: JsonObject): unknown;

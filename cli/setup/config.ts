@@ -51,8 +51,8 @@ export interface Config {
    */
   readonly bypass?: SignedBypassOptions;
   /**
-   * The application's outbox store, where `erase` deletes rows and `serve` finds jobs, or `false`
-   * if there is no outbox. `erase` needs one of the two to exit with 0.
+   * The application's outbox store, where `erase` deletes rows, and `jobs` and `serve` find jobs,
+   * or `false` if there is no outbox. `erase` needs one of the two to exit with 0.
    */
   readonly outbox?: OutboxWriterStore | false;
   /** The application's plugins, in the order in which it uses them. */

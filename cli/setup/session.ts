@@ -162,6 +162,17 @@ export class Session {
     );
   }
 
+  /** Returns the config's outbox store. One that belongs with another broker only causes a warning. */
+  async outboxForJobs(): Promise<Exclude<Config["outbox"], false>> {
+    try {
+      return await this.outbox() || undefined;
+    } catch (error) {
+      if (!(error instanceof UsageError)) throw error;
+      this.out.problem("warning", error.message);
+      return undefined;
+    }
+  }
+
   /** Reads a line from standard input, with its line break. Returns `""` on Ctrl-C or Ctrl-D. */
   async readLine(): Promise<string> {
     const chunks = this.#stdinChunks ??= this.io.stdin[Symbol.asyncIterator]();

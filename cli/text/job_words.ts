@@ -75,6 +75,11 @@ export const NO_RECORD: string =
   "it has no record in these queues. If the job has finished, its record may have expired (after " +
   "an hour by default, or seven days if it failed; see the Jobs options keepMs and keepFailedMs)";
 
+/** Describes a job that has `outboxRow`. */
+export const IN_OUTBOX: string =
+  "The job is committed, and waits in the outbox until a relay starts it. If this " +
+  "lasts, check that an OutboxRelay runs on its table, with a client that has Jobs.";
+
 /** Returns true if the job has not finished, and so can be cancelled. */
 export function isUnfinished({ state }: FoundJob): boolean {
   return state === "waiting" || state === "running" || state === "retrying";

@@ -15,7 +15,9 @@ import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import { JOB_ROW_QUEUE } from "../../internal/util/job_row_queue.ts";
 import { withTimeout } from "../../internal/util/timeouts.ts";
 import type { Outbox } from "../../outbox/mod.ts";
+import { cancelJob } from "./cancelling.ts";
 import { eraseReplacedParts } from "./erasing.ts";
+import type { Groups } from "./groups.ts";
 import { takenIdError } from "./new_job.ts";
 import { isCloseCancelError, isSpent, type JobRow, jobRowIn, wouldStart } from "./outbox_rows.ts";
 import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
@@ -32,6 +34,7 @@ const STALL_MS = 10_000;
 const MAX_TRANSACTION_MS = 600_000;
 const MAX_SEEN_ROWS = 1_000;
 
+type RowSource = Pick<Outbox, "~rowsOfKey" | "~client">;
 type StoredRow = JobRow & { readonly lastError: string; readonly isParked: boolean };
 
 /** A job's record, and the status that replaces it while the outbox has a newer job's row. */
@@ -42,12 +45,12 @@ export interface JobView {
 
 export class CommittedJobs {
   readonly #records: Records;
-  readonly #outbox: Outbox;
+  readonly #outbox: RowSource;
   readonly #stallWarning: Once = new Once();
   /** When this reader first saw each row, by the row's token. */
   readonly #firstSeenMs: BoundedMap<string, number> = new BoundedMap(MAX_SEEN_ROWS);
 
-  constructor(records: Records, outbox: Outbox) {
+  constructor(records: Records, outbox: RowSource) {
     this.#records = records;
     this.#outbox = outbox;
   }
@@ -89,6 +92,13 @@ export class CommittedJobs {
       }
       return this.#toView(lastLookup!.rows, job);
     };
+  }
+
+  /** Like `cancelJob`, but also cancels a job that is still in the outbox. */
+  async cancel(groups: Groups, id: string): Promise<boolean> {
+    const rows = await this.findRowsToSpend(id);
+    const wasCommitted = rows.length > 0 && await this.spend(id, rows);
+    return await cancelJob(this.#records, groups, id) || wasCommitted;
   }
 
   /**

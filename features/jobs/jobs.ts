@@ -538,9 +538,7 @@ export class Jobs {
   async cancel(id: string): Promise<boolean> {
     const { records, groups, committedJobs } = await this.#loadServices();
     validateId(id);
-    const rows = await committedJobs?.findRowsToSpend(id) ?? [];
-    const wasCommitted = rows.length > 0 && await committedJobs!.spend(id, rows);
-    return await cancelJob(records, groups, id) || wasCommitted;
+    return await (committedJobs?.cancel(groups, id) ?? cancelJob(records, groups, id));
   }
 
   /**

@@ -112,6 +112,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
   ],
   "features/jobs": [
     "cancelling.ts",
+    "committed_jobs.ts",
     "ending.ts",
     "erasing.ts",
     "groups.ts",

@@ -12,6 +12,7 @@ import {
   canRetry,
   filterOf,
   hasOutdatedPartError,
+  IN_OUTBOX,
   isUnfinished,
   otherPartsLabel,
   partCounts,
@@ -49,10 +50,6 @@ const CHIP_CLASSES: Readonly<Record<JobDetails["state"], string>> = {
 
 /** Each refresh reads a job's parts, so a job with more parts than this refreshes less often. */
 const MAX_PARTS_FOR_FAST_REFRESH = 500;
-
-const IN_OUTBOX =
-  "The job is committed, and waits in the outbox until a relay starts it. If this " +
-  "lasts, check that an OutboxRelay runs on its table, with a client that has Jobs.";
 
 /** Renders a job's state as a coloured badge, which the stylesheet calls a chip. */
 export function jobChip({ state }: JobDetails): Html {
@@ -110,7 +107,7 @@ export function jobStatusPage(
     [job.state === "failed" ? "To retry it" : "To retry its parts", retryCommand(site, job)],
     ["To run it", wasDropped(job) ? "Publish it again. A drop leaves no dead letter." : undefined],
   ]);
-  const cancelButton = site.options.write === true && isUnfinished(job) && !outboxRow &&
+  const cancelButton = site.options.write === true && isUnfinished(job) &&
     html`<a class="button risky" href="${site.link("cancel", { id })}">Cancel job</a>`;
   const searchUrl = site.link("trace", { id, queue: queue ?? undefined, messages: true });
   const content = html`
@@ -122,7 +119,7 @@ export function jobStatusPage(
       <div class="actions" id="job-actions" data-live>
         ${retryButton(site, job)}
         ${deadLetterLink(site, job)}
-        <a class="button" href="${searchUrl}">Search for its messages</a>
+        ${!outboxRow && html`<a class="button" href="${searchUrl}">Search for its messages</a>`}
         ${cancelButton}
       </div>
     </div>

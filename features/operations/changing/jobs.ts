@@ -16,6 +16,7 @@ import { linkOf } from "../../companion/admin.ts";
 import { findInPieces } from "../../companion/store/find_pieces.ts";
 import { readWorkerRows } from "../../companion/workers/reports.ts";
 import { cancelJob as cancel } from "../../jobs/cancelling.ts";
+import { CommittedJobs } from "../../jobs/committed_jobs.ts";
 import { endedWithoutFailureFlagsOf, Groups, partIdsIn } from "../../jobs/groups.ts";
 import { DEFAULT_KEEP_MS, isFinal, type JobRecord } from "../../jobs/record_format.ts";
 import { Records } from "../../jobs/record_store.ts";
@@ -32,7 +33,7 @@ import { queueList } from "../reading/queues.ts";
 import { untilAborted } from "../reading/timers.ts";
 import { workersIn } from "../reading/workers.ts";
 import { DROPPED_ERROR } from "./dropped_jobs.ts";
-import { findWaitingAncestors } from "./waiting_ancestors.ts";
+import { findWaitingAncestors, startsImmediately } from "./waiting_ancestors.ts";
 
 /**
  * A job's status, with details from its worker, its parent and its parts.
@@ -289,8 +290,7 @@ async function readParentFate(
   const ancestors = await findWaitingAncestors(records, [[id]], { signal });
   const parent = ancestors.find((ancestor) => ancestor.id === parentId);
   if (parent === undefined) return undefined;
-  const isDelayed = parent.record.group!.notBeforeMs > records.now();
-  return parent.fate === "starts" && !isDelayed ? "starts" : "waits";
+  return startsImmediately(parent, records.now()) ? "starts" : "waits";
 }
 
 /** Visits records until the large ones exceed their limit. Returns how many ids stay unread. */
@@ -317,12 +317,13 @@ async function readWhileSmall(
 }
 
 /**
- * Cancels a job and its parts, like `jobs.cancel`, but does nothing for an id without a record.
+ * Cancels a job and its parts, like `jobs.cancel`, but does nothing for an unknown id.
  *
  * @param bq A client with a companion.
  * @param id The id of the job.
  * @param options `queues` lists the queues whose jobs may be changed. With `dryRun`, the call only
- *   checks the job and its parts against `queues`, and returns false.
+ *   checks the job and its parts against `queues`, and returns false. With `outbox`, a job that
+ *   waits there is cancelled too.
  * @returns True if the job was known and had not finished.
  * @throws {BabelQueueError} `invalid_option` if an unfinished part is outside `queues`.
  * @internal Exported for the packages of this library.
@@ -330,31 +331,39 @@ async function readWhileSmall(
 export async function cancelJob(
   bq: BabelQueue,
   id: string,
-  options: Pick<TraceOptions, "queues"> & { readonly dryRun?: boolean } = {},
+  options: Pick<TraceOptions, "queues"> & {
+    readonly dryRun?: boolean;
+    readonly outbox?: OutboxWriterStore | undefined;
+  } = {},
 ): Promise<boolean> {
-  const { queues, dryRun } = checkOptions(options, { queues: queueList, dryRun: flag });
-  text("id", id);
-  const records = new Records(await linkOf(requireClient(bq)));
-  const recordsById = new Map(await Array.fromAsync(readRecords(records, [id])));
-  const record = recordsById.get(id);
-  if (record === undefined || !isInQueues(queues, record)) return false;
-  for await (const part of queues ? readAllParts(records, record) : []) {
-    if (isFinal(part.state) || isInQueues(queues, part)) continue;
+  const checks = { queues: queueList, dryRun: flag, outbox: outboxStore };
+  const { queues, dryRun, outbox } = checkOptions(options, checks);
+  const job = await findJob(bq, id, { queues, outbox, skipLargeParts: true });
+  if (job === undefined) return false;
+  const records = new Records(await linkOf(bq));
+  for await (const record of queues && !job.outboxRow ? readWithAllParts(records, id) : []) {
+    if (isFinal(record.state) || isInQueues(queues, record)) continue;
     const message = `Cannot cancel job '${id}': some of its parts are outside the allowed queues`;
     throw new BabelQueueError("invalid_option", message);
   }
-  return !dryRun && await cancel(records, new Groups(records), id);
+  if (dryRun) return false;
+  const groups = new Groups(records);
+  const rowsOfKey = outbox?.rowsOfKey?.bind(outbox);
+  // If the job has finished, a row with its id is another job, on a queue that is not allowed.
+  if (rowsOfKey === undefined || isFinal(job.state)) return await cancel(records, groups, id);
+  const rowSource = { "~rowsOfKey": rowsOfKey, "~client": bq.internals };
+  return await new CommittedJobs(records, rowSource).cancel(groups, id);
 }
 
-/** Yields the records of a job's parts, to any depth. */
-async function* readAllParts(records: Records, job: JobRecord): AsyncGenerator<JobRecord> {
-  for (let partIds = partIdsIn(job); partIds.length > 0;) {
+/** Yields the records of a job and its parts, to any depth. */
+async function* readWithAllParts(records: Records, id: string): AsyncGenerator<JobRecord> {
+  for (let ids = [id]; ids.length > 0;) {
     const nextLevel: string[][] = [];
-    for await (const [, part] of readRecords(records, partIds)) {
-      nextLevel.push(partIdsIn(part));
-      yield part;
+    for await (const [, record] of readRecords(records, ids)) {
+      nextLevel.push(partIdsIn(record));
+      yield record;
     }
-    partIds = nextLevel.flat();
+    ids = nextLevel.flat();
   }
 }
 

@@ -180,7 +180,7 @@ export async function planRetryJobs(
         ? [`'${queue}' is a dead-letter queue. Specify the work queue on which the jobs failed.`]
         : [],
       ...id === undefined ? [] : namedJobWarnings(id, namedJob, choice),
-      ...await choiceWarnings(records, choice, namedJob),
+      ...await unsentMessageWarnings(records, choice, namedJob),
       ...parentWarnings(choice, queues),
       ...queuesFromRecords && retries.length === 0 ? [noQueueListWarning(bq)] : [],
       // If no record names a queue, no queue was read, so the review cannot explain the empty plan.
@@ -280,18 +280,11 @@ function namedJobWarnings(
   ];
 }
 
-async function choiceWarnings(
+async function unsentMessageWarnings(
   records: Records,
   choice: RetryChoice,
   namedJob: JobRecord | undefined,
 ): Promise<string[]> {
-  const warnings: string[] = [];
-  if (choice.unretriableParts.size > 0) {
-    warnings.push(
-      `${choice.unretriableParts.size} of the failed parts cannot be retried, and will stay ` +
-        "failed.",
-    );
-  }
   // A retry stores the job's message as a timer until it is sent. So if a retried job is waiting,
   // but not for parts, and still has its timer, the message may never have been sent.
   const unstarted = [namedJob, ...[...choice.taken.values()].map(({ record }) => record)].filter((
@@ -302,13 +295,11 @@ async function choiceWarnings(
   const timers = await Promise.all(
     unstarted.map((record) => records.readTimer(record!.timerId!, choice)),
   );
-  if (timers.some((timer) => timer !== undefined)) {
-    warnings.push(
-      "An earlier retry stored a job's message in the companion, but the message may not have " +
-        `reached the broker yet. ${UNSENT_TIMER_HINT}.`,
-    );
-  }
-  return warnings;
+  if (timers.every((timer) => timer === undefined)) return [];
+  return [
+    "An earlier retry stored a job's message in the companion, but the message may not have " +
+    `reached the broker yet. ${UNSENT_TIMER_HINT}.`,
+  ];
 }
 
 function choiceNotes({ taken, skipped }: RetryChoice): string[] {

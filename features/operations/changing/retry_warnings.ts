@@ -7,6 +7,7 @@
 
 import { partIdsOf } from "../../jobs/groups.ts";
 import { isInQueues } from "../model/job_records.ts";
+import { DROPPED_ERROR } from "./dropped_jobs.ts";
 import type { Retry, RetryChoice } from "./retry_choice.ts";
 
 /** A warning names at most this many jobs. */
@@ -19,10 +20,32 @@ export function parentWarnings(
 ): string[] {
   const retries = [...choice.taken.values()].filter(({ isLeftover }) => !isLeftover);
   const retriedIds = new Set(retries.map(({ letter }) => letter.id));
+  // A redriven part stays `failed` until it starts, so it looks like one whose dead letter is lost.
+  const { dropped = [], maybeQueued = [] } = Object.groupBy(
+    choice.unretriableParts,
+    (id) => wasDropped(choice, id) ? "dropped" : "maybeQueued",
+  );
   return [
+    ...dropped.length > 0
+      ? [`${dropped.length} of the failed parts were dropped, and will stay failed.`]
+      : [],
+    ...maybeQueued.length > 0 ? [maybeQueuedWarning(maybeQueued)] : [],
     ...omittedParentWarnings(choice, retriedIds, queues),
-    ...missingPartWarnings(choice, retries, retriedIds),
+    ...missingPartWarnings(choice, retries, retriedIds, maybeQueued.length === 0),
   ];
+}
+
+function wasDropped({ recordsById }: RetryChoice, id: string): boolean {
+  const record = recordsById.get(id);
+  return record?.state === "failed" && record.error?.message === DROPPED_ERROR;
+}
+
+function maybeQueuedWarning(partIds: readonly string[]): string {
+  return `There is no dead letter to retry for ${partIds.length} of the failed parts, such as ` +
+    `'${partIds[0]}'. A part that was redriven or edited may still be queued, so look for its ` +
+    "message with 'bq trace'. Let it run before you retry its parent, which may otherwise fail " +
+    "again. If its dead letter was dropped, or the worker does not set 'deadLetter', the part " +
+    "cannot run again.";
 }
 
 /**
@@ -49,11 +72,16 @@ function omittedParentWarnings(
   ];
 }
 
-/** Warns if the plan takes parents with a part that can no longer succeed. */
+/**
+ * Warns if the plan takes parents with a part that can no longer succeed.
+ *
+ * @param advisesPublish False if parts may still be queued, because a publish would run them twice.
+ */
 function missingPartWarnings(
   choice: RetryChoice,
   retries: readonly Retry[],
   retriedIds: ReadonlySet<string>,
+  advisesPublish: boolean,
 ): string[] {
   const obstacleById = new Map<string, string>();
   for (const retry of retries) {
@@ -71,21 +99,23 @@ function missingPartWarnings(
     : "";
   return [
     `Job '${id}' will fail again, unless the handler has 'allowFailedParts', because ` +
-    `${obstacle}. Publish the job again instead.${others}`,
+    `${obstacle}.${advisesPublish ? " Publish the job again instead." : ""}${others}`,
   ];
 }
 
 /** Returns why not all parts of a retried job can succeed, or undefined if they can. */
 function findObstacle(
-  { recordsById, unretriableParts }: RetryChoice,
+  choice: RetryChoice,
   { record, isParent }: Retry,
 ): string | undefined {
   if (!isParent) return undefined;
   for (const partId of partIdsOf(record!.group!)) {
-    const state = recordsById.get(partId)?.state;
+    const state = choice.recordsById.get(partId)?.state;
     if (state === undefined) return `the part '${partId}' has expired`;
     if (state === "cancelled") return `the part '${partId}' was cancelled`;
-    if (unretriableParts.has(partId)) return `the part '${partId}' cannot be retried`;
+    if (choice.unretriableParts.has(partId) && wasDropped(choice, partId)) {
+      return `the part '${partId}' was dropped`;
+    }
   }
   return undefined;
 }

@@ -24,7 +24,7 @@ export interface WaitingAncestor {
   readonly timer: ListedTimer | undefined;
   /**
    * - `ends`: the caller ends this job too, so it does not start.
-   * - `starts`: it loses its last unfinished part, and so runs or fails immediately.
+   * - `starts`: it loses its last unfinished part, and so runs or fails once its own delay is over.
    * - `waits`: it runs or fails once its other parts have finished.
    */
   readonly fate: "ends" | "starts" | "waits";
@@ -74,6 +74,11 @@ export async function findWaitingAncestors(
     addEndingPart(id, record);
     return { ...ancestor, fate: "ends" };
   });
+}
+
+/** Returns true if the ancestor is left with no part and no delay of its own to wait for. */
+export function startsImmediately({ fate, record }: WaitingAncestor, nowMs: number): boolean {
+  return fate === "starts" && record.group!.notBeforeMs <= nowMs;
 }
 
 /** Reads the parents that still wait for these parts, and then their parents, up to the top. */

@@ -9,70 +9,37 @@
  * @browser
  */
 
-import { BabelQueue } from "@bq/core";
-import { sqlCompanion } from "@bq/core/companion";
 import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { Jobs } from "@bq/core/jobs";
-import { findJob, planRetryJobs } from "@bq/core/operations";
+import { cancelJob, findJob, planRedrive, planRetryJobs } from "@bq/core/operations";
 import { Outbox, OutboxRelay, postgresStore } from "@bq/core/outbox";
 import { mapProvider } from "@bq/core/schema";
-import { pgExecutor } from "@bq/core/sql";
-import { redis } from "@bq/redis";
 import assert from "node:assert/strict";
-import pg from "pg";
+import type pg from "pg";
 import type { Page } from "playwright-core";
-import { absentChromium } from "../../fixtures/brokers/chromium.ts";
-import { absentRedis, absentSql, startRedis, startSql } from "../../fixtures/brokers/mod.ts";
-import { eventually, test } from "../../fixtures/harness.ts";
+import { assertExitCode, folderWithConfig, runBq } from "../command.ts";
 import { assertAccessible, inChromium } from "./browser.ts";
+import { consumeUntil, testOnBothCompanions, visit } from "./both_companions.ts";
 
 const ZIP = "urn:shop:reports:zip";
 const CHAPTER = "urn:shop:reports:chapter";
 const PAGE = "urn:shop:reports:page";
 const HOUR_MS = 3_600_000;
 const PHONE = { viewport: { width: 375, height: 700 } };
-const SKIP = await absentChromium() || await absentRedis() || await absentSql("postgres");
-
-function testOnBothCompanions(
-  name: string,
-  run: (bq: BabelQueue, pool: pg.Pool) => Promise<void>,
-): void {
-  for (const store of ["Redis", "PostgreSQL"]) {
-    test(`${name} (${store} companion)`, async () => {
-      const [broker, database] = await Promise.all([startRedis(), startSql("postgres")]);
-      const pool = new pg.Pool({ connectionString: database.url, max: 4 });
-      const bq = new BabelQueue(redis(broker.url), {
-        queue: "reports",
-        maxAttempts: 1,
-        deadLetter: true,
-        companion: store === "Redis" ? true : sqlCompanion(pgExecutor(pool)),
-        onEvent(): void {},
-      });
-      try {
-        await run(bq, pool);
-      } finally {
-        await bq.close();
-        await pool.end();
-        await Promise.all([broker.stop(), database.stop()]);
-      }
-    }, { ignore: SKIP, sanitize: false });
-  }
-}
-
-async function visit(page: Page, path: string): Promise<void> {
-  await page.goto(new URL(path, page.url()).href);
-}
-
 async function search(page: Page, id: string): Promise<void> {
   await page.locator("header input[name=id]").fill(id);
   await page.keyboard.press("Enter");
 }
 
-function consumeUntil(bq: BabelQueue, id: string, state: string): Promise<unknown> {
-  return eventually(async () => {
-    await bq.consume({ waitMs: 0 });
-    assert.equal((await findJob(bq, id, { skipLargeParts: true }))?.state, state);
-  });
+async function commitJob(jobs: Jobs, pool: pg.Pool, messageId: string): Promise<void> {
+  const transaction = await pool.connect();
+  try {
+    await transaction.query("BEGIN");
+    await jobs.publish(PAGE, {}, { messageId, transaction });
+    await transaction.query("COMMIT");
+  } finally {
+    transaction.release();
+  }
 }
 
 testOnBothCompanions("the pages say what a cancel does to a parent and its parts", async (bq) => {
@@ -190,29 +157,94 @@ testOnBothCompanions("a job that waits in the outbox is found by its id", async 
   const outbox = postgresStore(pool);
   await outbox.migrate();
   const jobs = new Jobs(bq, { outbox: new Outbox(bq, outbox) }).handle(PAGE, () => {});
-  const transaction = await pool.connect();
-  try {
-    await transaction.query("BEGIN");
-    await jobs.publish(PAGE, {}, { messageId: "page-1", transaction });
-    await transaction.query("COMMIT");
-  } finally {
-    transaction.release();
-  }
+  await commitJob(jobs, pool, "page-1");
   assert.equal(await findJob(bq, "page-1", { outbox, queues: ["mail"] }), undefined);
 
   await inChromium(bq, async (open) => {
     const page = await open();
     await search(page, "page-1");
     await page.getByText("waits in the outbox").waitFor();
-    await visit(page, "cancel?id=page-1");
-    await page.getByText("it is still in the outbox").waitFor();
-    await visit(page, "jobs?id=page-1");
-    await page.getByText("waits in the outbox").waitFor();
-    assert.equal(await page.getByRole("link", { name: "Cancel job" }).count(), 0);
+    assert.equal(await page.getByRole("link", { name: "Search for its messages" }).count(), 0);
     await assertAccessible(page);
 
     await new OutboxRelay(bq, outbox).drain();
     await consumeUntil(bq, "page-1", "done");
     await page.locator(".chip").getByText("done").waitFor();
+    await page.getByRole("link", { name: "Search for its messages" }).waitFor();
   }, { outbox });
 });
+
+testOnBothCompanions(
+  "a job that is cancelled in the outbox never runs",
+  async (bq, pool, config) => {
+    const outbox = postgresStore(pool);
+    await outbox.migrate();
+    const ran: string[] = [];
+    const jobs = new Jobs(bq, { outbox: new Outbox(bq, outbox) });
+    jobs.handle(PAGE, (_, { messageId }) => void ran.push(messageId));
+    for (const id of ["by-page", "by-command", "kept"]) await commitJob(jobs, pool, id);
+
+    await inChromium(bq, async (open) => {
+      const page = await open();
+      await visit(page, "jobs?id=by-page");
+      await assertAccessible(page);
+      await page.getByRole("link", { name: "Cancel job" }).click();
+      await page.getByRole("button", { name: "Cancel the job" }).click();
+      await page.locator(".chip").getByText("cancelled").waitFor();
+    }, { outbox });
+
+    const cwd = folderWithConfig({ ...config, outbox });
+    const shown = assertExitCode(await runBq(["jobs", "show", "by-command"], { cwd }));
+    assert.match(shown.stdout, /waits in the outbox/);
+    assertExitCode(await runBq(["jobs", "cancel", "by-command", "--yes"], { cwd }));
+    assertExitCode(await runBq(["jobs", "cancel", "kept", "--dry-run"], { cwd }));
+    assert.equal(await cancelJob(bq, "kept", { outbox, queues: ["mail"] }), false);
+
+    await new OutboxRelay(bq, outbox).drain();
+    await consumeUntil(bq, "kept", "done");
+    assert.deepEqual(ran, ["kept"]);
+    assert.equal((await jobs.status("by-command"))?.state, "cancelled");
+  },
+);
+
+testOnBothCompanions(
+  "a parent's retry says to wait for its redriven parts",
+  async (bq, _, config) => {
+    let isBroken = true;
+    const rendered: unknown[] = [];
+    const jobs = new Jobs(bq).handle(ZIP, () => {}).handle(PAGE, ({ n }) => {
+      if (isBroken) throw new Error("no fonts");
+      rendered.push(n);
+    });
+    const after = [1, 2, 3].map((n) => ({ message: PAGE, data: { n } }));
+    await jobs.publish(ZIP, {}, { messageId: "zip-1", after });
+    await consumeUntil(bq, "zip-1", "failed");
+    await bq.consume({ waitMs: 0 });
+    isBroken = false;
+    // No worker runs, so the parts stay queued.
+    await (await planRedrive(bq, "reports.dlq", { where: `urn=${PAGE}` })).apply();
+
+    const advice = /no dead letter to retry for 3 of the failed parts.*may still be queued/;
+    const cwd = folderWithConfig(config);
+    const { stdout, stderr } = await runBq(["jobs", "retry", "zip-1", "--dry-run"], { cwd });
+    assert.match(stdout + stderr, advice);
+    assert.doesNotMatch(stdout + stderr, /publish the job/i);
+    await inChromium(bq, async (open) => {
+      const page = await open();
+      await visit(page, "jobs?id=zip-1");
+      await page.getByRole("button", { name: "Retry" }).click();
+      await page.getByText(advice).waitFor();
+      assert.doesNotMatch(await page.innerText("main"), /publish the job/i);
+      await assertAccessible(page);
+
+      // Follow the advice: let the parts run, and then retry the parent.
+      await bq.consume({ waitMs: 0 });
+      await visit(page, "jobs?id=zip-1");
+      await page.getByRole("button", { name: "Retry" }).click();
+      await page.getByRole("button", { name: "Retry 1 job" }).click();
+      await page.getByRole("heading", { name: "Done" }).waitFor();
+    });
+    await consumeUntil(bq, "zip-1", "done");
+    assert.deepEqual(rendered.toSorted(), [1, 2, 3]);
+  },
+);

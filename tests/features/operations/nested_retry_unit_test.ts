@@ -6,7 +6,7 @@
  * @level unit
  */
 
-import { planDrop, planRetryJobs, planSendTimers } from "@bq/core/operations";
+import { planDrop, planRedrive, planRetryJobs, planSendTimers } from "@bq/core/operations";
 import assert from "node:assert/strict";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -155,13 +155,28 @@ for (const how of ["cancelled", "dropped"]) {
     }
     await books.work();
 
-    const reason = how === "cancelled" ? "was cancelled" : "cannot be retried";
     assert.match(
       (await books.planRetry({ id: "b" })).warnings.join(),
-      RegExp(`Job 'b' will fail again.*'${pageId}' ${reason}\\. Publish the job again`),
+      RegExp(`Job 'b' will fail again.*'${pageId}' was ${how}\\. Publish the job again`),
     );
   });
 }
+
+bookTest("a plan does not advise a publish while a redriven page is queued", async (books) => {
+  const { bq, jobs } = books.fixture;
+  await jobs.publish(BOOK, { name: "b" }, { messageId: "b" });
+  await books.work(["default"]);
+  // The cancelled page alone would bring that advice.
+  await jobs.cancel(await books.idOf("b.1.0"));
+  books.brokenPages.add("b.0.1");
+  await books.work();
+  assert.equal((await (await planRedrive(bq, "pages.dlq")).apply()).done, 1);
+
+  const warnings = (await books.planRetry({ id: "b" })).warnings.join();
+  assert.match(warnings, /no dead letter to retry for 1 of the failed parts.*may still be queued/);
+  assert.match(warnings, /Job 'b' will fail again.*was cancelled/);
+  assert.doesNotMatch(warnings, /publish/i);
+});
 
 bookTest("a retry skips a book whose records have expired", async (books) => {
   await books.failBook();

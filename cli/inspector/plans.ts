@@ -96,6 +96,8 @@ export class Plans {
   readonly #clock: Clock;
   readonly #cache: ExpiringCache<TrackedPlan>;
   readonly #running: Map<TrackedPlan, Promise<void>> = new Map();
+  /** The plan of each export that is being downloaded. */
+  readonly #exporting: TrackedPlan[] = [];
 
   constructor(clock: Clock) {
     this.#clock = clock;
@@ -128,12 +130,37 @@ export class Plans {
     return [...this.#running.keys()];
   }
 
+  /**
+   * Yields the export lines of all that a drop will remove. Meanwhile, the drop cannot start.
+   *
+   * @param queue The queue that the request names, and that `authorize` may have checked.
+   */
+  async *exportLines(id: string, queue: string): AsyncIterableIterator<string> {
+    const tracked = this.get(id);
+    const { plan, progress } = tracked;
+    if (plan.exportLines === undefined || plan.queue !== queue || progress !== undefined) {
+      const message = `Cannot export this plan: it is not a drop from '${queue}', or has started.`;
+      throw new HTTPException(409, { message });
+    }
+    this.#exporting.push(tracked);
+    try {
+      yield* plan.exportLines();
+    } finally {
+      this.#exporting.splice(this.#exporting.indexOf(tracked), 1);
+    }
+  }
+
   /** Applies the plan in the background, unless it has started. `rate` is messages per second. */
   start(tracked: TrackedPlan, rate: number | undefined): void {
     if (tracked.progress !== undefined) return;
     if (needsClearTextConsent(tracked)) {
       const message = "Cannot start this plan: it stores new fields unencrypted. Confirm that on " +
         "the plan's page first.";
+      throw new HTTPException(409, { message });
+    }
+    if (this.#exporting.includes(tracked)) {
+      const message = "Cannot start this plan: its export is still downloading. Wait for the " +
+        "download to finish, or cancel it.";
       throw new HTTPException(409, { message });
     }
     this.#assertQueuesAreFree(tracked);

@@ -197,13 +197,17 @@ export function addReadRoutes(app: Hono, site: Site): void {
     return new Response(body as Uint8Array<ArrayBuffer>, { headers });
   });
 
+  // Exports what the drop `plan` will remove, or else the messages that match `where`.
   app.get("/export", async (c) => {
     const where = parseFilter(c.req.query("where") ?? "");
+    const planId = c.req.query("plan");
     const place = placeOf(c, site);
     const queue = site.nameOf(place);
     await site.connect();
-    const exportLines = place.timers ? exportTimers : exportMessages;
-    const lines = exportLines(site.bq, queue, { where })[Symbol.asyncIterator]();
+    const exportMatches = place.timers ? exportTimers : exportMessages;
+    const lines = planId === undefined
+      ? exportMatches(site.bq, queue, { where })[Symbol.asyncIterator]()
+      : site.plans.exportLines(planId, queue);
     // Read the first line before responding, so that an error becomes a page, not a broken file.
     let nextLine = await lines.next();
     if (c.req.method === "HEAD") await lines.return?.();

@@ -267,7 +267,7 @@ jobTest(
     const plan = await planDrop(bq, "orders", { where, keep: (lines) => kept.push(...lines) });
     assert.match(
       plan.notes.join(),
-      /Any job that is waiting for one of these messages will be marked as failed/,
+      /If a dropped message is itself a job, that job will be marked as failed/,
     );
     await plan.apply();
     await (await planDropTimers(bq, "orders", { where })).apply();

@@ -155,7 +155,7 @@ export function formatLocation(site: Site, { text }: Location): string {
 /** Renders warnings. `site.hideOtherQueueHint` removes hints that would reveal a hidden queue's name. */
 export function warningList(site: Site, warnings: readonly string[]): Html[] {
   return warnings.map((text) =>
-    html`<p class="notice warn">${displayText(site.hideOtherQueueHint(text), 1_000)}</p>`
+    html`<p class="notice warn">${displayText(site.hideOtherQueueHint(text), 5_000)}</p>`
   );
 }
 

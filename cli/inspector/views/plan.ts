@@ -290,7 +290,7 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string): Html {
     }</section>`;
   }
   const isDrop = plan.action === "drop";
-  const exportUrl = site.link("export", { ...place, where });
+  const exportUrl = site.link("export", { ...place, plan: id });
   // The export is a download link that cannot ask for consent, so it is offered only if browsing
   // has no side effects.
   const exportLink = site.receiveWarningFor(place) === undefined &&
@@ -336,6 +336,7 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string): Html {
     ${clearTextWarning(tracked)}
     ${offer?.notice}
     ${warnings}
+    ${cancelParentLinks(site, plan)}
     ${notes.map((note) => html`<p class="notice">${displayText(note, 1_000)}</p>`)}
     <section class="card">
       <div class="toolbar"><h2>Nothing has changed yet</h2></div>
@@ -345,6 +346,15 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string): Html {
     </section>
     ${plan.sample.length > 0 && sampleCard}
   `;
+}
+
+/** Links to the Cancel page of each parent job that the plan's warnings say will start. */
+function cancelParentLinks(site: Site, { startingParentIds = [] }: Plan): Html | undefined {
+  if (startingParentIds.length === 0) return undefined;
+  const links = startingParentIds.map((id) =>
+    html`<a href="${site.link("cancel", { id })}">Cancel ${displayText(id)}</a>`
+  );
+  return html`<p class="notice"><span>To keep a parent from starting:</span>${links}</p>`;
 }
 
 function clearTextWarning({ plan: { clearFields = [] } }: TrackedPlan): Html | undefined {

@@ -62,7 +62,7 @@ export async function planJobFailures(
   const records = new Records(link);
   const groups = new Groups(records);
   return {
-    notes: ["Any job that is waiting for one of these messages will be marked as failed."],
+    notes: ["If a dropped message is itself a job, that job will be marked as failed."],
     async failJobs(messages): Promise<Error[]> {
       // Calls that pass the same `batchKey` object may share their reads.
       const [error, batchKey] = [new Error(DROPPED_ERROR), {}];

@@ -14,6 +14,7 @@ import { dropFromFairBacklog } from "./backlog_drop.ts";
 import type { DroppedJobs } from "./dropped_jobs.ts";
 import { exportLine } from "../model/lines.ts";
 import type { Look } from "../reading/look.ts";
+import { exportSelection } from "../reading/search.ts";
 import { ParsedMessage } from "../model/message.ts";
 import type { Write } from "../model/plan.ts";
 import { passesOver } from "./passes.ts";
@@ -31,7 +32,7 @@ class PlannedMessages {
   constructor(selection: Writer["selection"], extent: Extent, refs: readonly string[] | undefined) {
     this.#selection = selection;
     this.#latestMs = extent.latestMs;
-    this.#copiesByDigest = extent.bodies;
+    this.#copiesByDigest = extent.bodies && new Map(extent.bodies);
     this.#takeRef = refs && createRefMatcher(refs);
     this.#remaining = extent.count;
   }
@@ -63,6 +64,19 @@ class PlannedMessages {
   countChosen(): void {
     this.#remaining--;
   }
+}
+
+/** Yields the export lines of the planned messages, which it recognises as `apply` does. */
+export function exportPlanned(
+  bq: BabelQueue,
+  queue: string,
+  { selection }: Writer,
+  extent: Extent,
+  refs: readonly string[] | undefined,
+): AsyncIterable<string> {
+  const planned = new PlannedMessages(selection, extent, refs);
+  const matches = (message: ParsedMessage): boolean => planned.claim(message);
+  return exportSelection(bq, queue, { ...selection, matchesAll: false, matches });
 }
 
 /** Returns the `Write` behind `apply`, which finds the planned messages again and changes them. */

@@ -31,7 +31,7 @@ import { Records } from "../../jobs/record_store.ts";
 import { batchSizeOf, throttle } from "../../redrive/batch.ts";
 import type { Source } from "../../redrive/source.ts";
 import { requireClient } from "../model/client_of.ts";
-import { describeAncestors, UNKNOWN_PARENTS } from "./ancestor_words.ts";
+import { describeAncestors, startingParentIds, UNKNOWN_PARENTS } from "./ancestor_words.ts";
 import { type DroppedJobs, planJobFailures } from "./dropped_jobs.ts";
 import { sendExtraTicks } from "./extra_ticks.ts";
 import { isQueueAllowed } from "../filter/access.ts";
@@ -70,9 +70,9 @@ const TIMER_CHECKS = { where: LOOK_CHECKS.where, max: checkMaxOption, signal: ab
 
 /**
  * Plans to remove timers permanently, including retries, parked timers and unreadable timers. It
- * does not need the broker. A job that waits for a removed timer becomes `failed`. A parent job
+ * does not need the broker. A job whose own timer is removed becomes `failed`. A parent job
  * that matches the filter and loses all its unfinished parts is dropped too, on whichever queue.
- * The plan's warnings name the other parents, which will run or fail. The next tick of a schedule
+ * The plan's warnings name the other parents, which will start. The next tick of a schedule
  * stays, unless it is parked.
  *
  * @param bq A client with a companion.
@@ -91,9 +91,7 @@ export async function planDropTimers(
   const checks = { ...TIMER_CHECKS, keep: callable, refs: checkRefList };
   const { keep, ...timerOptions } = checkOptions(options, checks);
   return await buildPlan(bq, queue, timerOptions, "drop", async (timers) => {
-    await keep?.(
-      timers.map((timer) => exportLine(toMessage(bq, timer), bq.transport.name)),
-    );
+    await keep?.(toExportLines(bq, timers));
     const records = timers.map(({ record }) => record);
     while (records.length > 0) {
       await dropTimers(await linkOf(bq), records.splice(0, MAX_TIMERS_PER_DROP));
@@ -203,6 +201,10 @@ export async function* exportTimers(
 
 function toMessage(bq: BabelQueue, timer: ListedTimer): ParsedMessage {
   return new ParsedMessage(timer.target, timer, bq.internals.limits);
+}
+
+function toExportLines(bq: BabelQueue, timers: readonly ListedTimer[]): string[] {
+  return timers.map((timer) => exportLine(toMessage(bq, timer), bq.transport.name));
 }
 
 /** Hashes a timer's id and version to 16 characters, so that a plan can hold a million of them. */
@@ -321,9 +323,13 @@ async function buildPlan(
     if (sample.length < SAMPLE_SIZE) sample.push(message.toFoundMessage());
     return true;
   };
-  const parentWarnings = jobs.failJobs
+  const ancestors = jobs.failJobs
     ? await planParents(bq, queue, plannedHashes, planParent, signal)
     : [];
+  async function* exportLines(): AsyncGenerator<string> {
+    const batches = takePlannedTimers(bq, queue, new Set(plannedHashes), jobs, Infinity);
+    for await (const batch of batches) yield* toExportLines(bq, batch);
+  }
   return {
     action,
     timers: true,
@@ -339,9 +345,11 @@ async function buildPlan(
       ...exceptions.warnings(),
       ...selection.warnings,
       ...jobs.warnings ?? [],
-      ...parentWarnings,
+      ...ancestors ? describeAncestors(bq, ancestors) : [UNKNOWN_PARENTS],
     ],
     notes: [...notes, ...jobs.notes ?? []],
+    ...action === "drop" &&
+      { startingParentIds: startingParentIds(bq, ancestors ?? []), exportLines },
     apply: applyOnce(
       bq,
       queue,
@@ -353,8 +361,9 @@ async function buildPlan(
 }
 
 /**
- * Offers each waiting ancestor of the planned jobs to `planParent`, and returns the warnings about
- * them. It reads the timers again, because a plan does not keep their ids.
+ * Offers each waiting ancestor of the planned jobs to `planParent`, and returns them all, or
+ * undefined if the records may not be read. It reads the timers again, because a plan does not keep
+ * their ids.
  */
 async function planParents(
   bq: BabelQueue,
@@ -362,7 +371,7 @@ async function planParents(
   plannedHashes: ReadonlySet<string>,
   planParent: (ancestor: WaitingAncestor) => boolean,
   signal: AbortSignal | undefined,
-): Promise<string[]> {
+): Promise<WaitingAncestor[] | undefined> {
   const link = await linkOf(bq);
   async function* plannedIds(): AsyncGenerator<string[]> {
     const unseen = new Set(plannedHashes);
@@ -374,19 +383,39 @@ async function planParents(
   }
   try {
     const options = { alsoEnds: planParent, signal };
-    const ancestors = await findWaitingAncestors(new Records(link), plannedIds(), options);
-    return describeAncestors(bq, queue, ancestors);
+    return await findWaitingAncestors(new Records(link), plannedIds(), options);
   } catch (error) {
     // Credentials created only for drops may not be allowed to read records.
     if (codeOf(error) !== "unsupported") throw error;
-    return [UNKNOWN_PARENTS];
+    return undefined;
   }
 }
 
 /**
- * Returns the `Write` that rereads the timers and changes the planned ones, deleting each from
- * `plannedHashes`. Every batch comes from a fresh read, so that no batch is stale.
+ * Rereads the timers, and yields the planned ones in batches, which may be empty. It deletes each
+ * from `plannedHashes`. Every batch comes from a fresh read, so that no batch is stale.
  */
+async function* takePlannedTimers(
+  bq: BabelQueue,
+  queue: string,
+  plannedHashes: Set<string>,
+  jobs: DroppedJobs,
+  rate: number,
+): AsyncGenerator<ListedTimer[]> {
+  const takeIfPlanned = (timer: ListedTimer): boolean => plannedHashes.delete(hashTimer(timer));
+  const link = await linkOf(bq);
+  const records = new Records(link);
+  for await (const page of timerPages(link, queue, takeIfPlanned, batchSizeOf(rate))) {
+    // Failing a job can start its parent, so the parent's timer must be gone by then.
+    const ancestors = jobs.failJobs && page.length > 0 && plannedHashes.size > 0
+      ? await findWaitingAncestors(records, [page.map((timer) => toMessage(bq, timer).id)])
+      : [];
+    yield [...page, ...ancestors.flatMap(({ timer }) => timer ?? []).filter(takeIfPlanned)];
+    if (plannedHashes.size === 0) return;
+  }
+}
+
+/** Returns the `Write` that changes the planned timers. */
 function createTimerWrite(
   bq: BabelQueue,
   plannedHashes: Set<string>,
@@ -394,21 +423,10 @@ function createTimerWrite(
   jobs: DroppedJobs,
 ): Write {
   return async function* (source, rate, stop) {
-    const takeIfPlanned = (timer: ListedTimer): boolean => plannedHashes.delete(hashTimer(timer));
-    const link = await linkOf(bq);
-    const records = new Records(link);
-    for await (const page of timerPages(link, source.queue, takeIfPlanned, batchSizeOf(rate))) {
+    for await (const batch of takePlannedTimers(bq, source.queue, plannedHashes, jobs, rate)) {
       if (stop.aborted) return;
-      if (page.length === 0) continue;
+      if (batch.length === 0) continue;
       const startMs = source.clock.elapsed();
-      // Failing a job can start its parent, so the parent's timer must be gone by then.
-      const ancestors = jobs.failJobs && plannedHashes.size > 0
-        ? await findWaitingAncestors(records, [page.map((timer) => toMessage(bq, timer).id)])
-        : [];
-      const batch = [
-        ...page,
-        ...ancestors.flatMap(({ timer }) => timer ?? []).filter(takeIfPlanned),
-      ];
       const errors = await change(batch, source);
       const jobErrors = await jobs.failJobs?.(batch.map((timer) => toMessage(bq, timer))) ?? [];
       const failed = errors.length;

@@ -34,6 +34,7 @@ import {
   refuseOption,
 } from "../../../internal/util/option_checks.ts";
 import { isDeadLetterQueue } from "../reading/backlog.ts";
+import { PARENTS_START } from "./ancestor_words.ts";
 import { planJobFailures } from "./dropped_jobs.ts";
 import { withData } from "./edit_data.ts";
 import { compileSelection } from "../filter/access.ts";
@@ -50,7 +51,7 @@ import { applyOnce, checkMaxOption, type QueuePlan } from "../model/plan.ts";
 import { retryNotes } from "./retry_note.ts";
 import { PlanScan, type Writer } from "./plan_scan.ts";
 import { remainingTimerWarnings } from "../reading/timers.ts";
-import { createWrite } from "./plan_write.ts";
+import { createWrite, exportPlanned } from "./plan_write.ts";
 
 /** Options of every write operation that reads a queue. `signal` aborts the planning. */
 export interface WriterOptions extends Look {
@@ -147,8 +148,8 @@ export async function planRedrive(
 }
 
 /**
- * Plans to remove messages permanently, including unreadable ones. A job that waits for a removed
- * message becomes `failed`.
+ * Plans to remove messages permanently, including unreadable ones. A job whose own message is
+ * removed becomes `failed`.
  *
  * @param bq The client.
  * @param queue The queue to remove messages from.
@@ -331,7 +332,9 @@ async function buildPlan(
     notes: count === 0 ? [] : [
       ...describeSideEffects(bq, writer, nonDeadLetterCount, inPlace ? undefined : queue),
       ...jobNotes,
+      ...jobs.failJobs ? [PARENTS_START] : [],
     ],
+    ...action === "drop" && { exportLines: () => exportPlanned(bq, queue, writer, extent, refs) },
     apply: applyOnce(bq, queue, count, createWrite(bq, writer, extent, inPlace, options, jobs)),
   };
 }

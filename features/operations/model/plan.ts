@@ -59,6 +59,18 @@ export interface Plan {
   /** The side effects on this broker, as sentences. */
   readonly notes: readonly string[];
   /**
+   * For a drop of timers: the first of the parent jobs that will start without their dropped parts.
+   *
+   * @internal
+   */
+  readonly startingParentIds?: readonly string[];
+  /**
+   * For a drop: yields the export lines of what `apply` would remove. Call it before `apply`.
+   *
+   * @internal
+   */
+  exportLines?(): AsyncIterable<string>;
+  /**
    * Makes the changes. If it stops early, it still resolves, and no message is lost.
    *
    * @throws {BabelQueueError} `invalid_option` for an invalid option, or on a second call. To run

@@ -16,8 +16,8 @@ import { companionAdmin } from "../../companion/mod.ts";
 import { warn } from "./backlog.ts";
 import { LeftBehind } from "./left_behind.ts";
 import { compileSelection } from "../filter/access.ts";
+import type { Selection } from "../filter/match.ts";
 import { exportLine } from "../model/lines.ts";
-import { requireClient } from "../model/client_of.ts";
 import { tryOptionalQuery } from "../model/location.ts";
 import {
   countHiddenDelayed,
@@ -100,9 +100,18 @@ export async function* exportMessages(
   queue: string,
   options: SearchOptions = {},
 ): AsyncIterable<string> {
-  const { where, onUnseen, onUnsure, max = Infinity, ...range } = checkOptions(options, CHECKS);
-  const { transport } = requireClient(bq);
-  const selection = compileSelection(bq, where);
+  const { where, ...otherOptions } = checkOptions(options, CHECKS);
+  yield* exportSelection(bq, queue, compileSelection(bq, where), otherOptions);
+}
+
+/** Like {@linkcode exportMessages}, for a compiled filter and checked options. */
+export async function* exportSelection(
+  bq: BabelQueue,
+  queue: string,
+  selection: Selection,
+  { onUnseen, onUnsure, max = Infinity, ...range }: Omit<SearchOptions, "where"> = {},
+): AsyncIterable<string> {
+  const { transport } = bq;
   // Reading each message state in a separate step can miss a message that changes state.
   const readsInSteps = transport.forLooks?.peekReadsInTurn === true;
   const mayMissMessages = readsInSteps || mayMissHeld(transport);

@@ -132,7 +132,7 @@ test("a drop of all its parts saves and removes a matching parent on another que
 const STAYING_PARENTS = [
   { what: "does not match", customer: 8, max: 9, count: 2, fate: "immediately", runs: 1 },
   { what: "exceeds max", customer: 7, max: 2, count: 2, fate: "immediately", runs: 1 },
-  { what: "keeps a part", customer: 7, max: 1, count: 1, fate: "once their other", runs: 0 },
+  { what: "keeps a part", customer: 7, max: 1, count: 1, fate: "once they have", runs: 0 },
 ];
 
 for (const { what, customer, max, count, fate, runs } of STAYING_PARENTS) {
@@ -140,7 +140,7 @@ for (const { what, customer, max, count, fate, runs } of STAYING_PARENTS) {
     withJobs({}, async (fixture) => {
       const ran = await publishBookElsewhere(fixture, customer);
       const plan = await planDropTimers(fixture.bq, "default", { where: "data.customer:7", max });
-      assert.match(plan.warnings.join(), RegExp(`run or fail ${fate}.*'b' on 'books'`));
+      assert.match(plan.warnings.join(), RegExp(`will start ${fate}.*'b' on 'books'`));
       assert.equal((await plan.apply()).done, count);
       await fixture.clock.advance(5_000);
       assert.equal(ran.length, runs);
@@ -153,6 +153,15 @@ test("a drop neither removes nor names a parent outside the allowed queues", () 
     const plan = await planDropTimers(withAllowedQueues(fixture.bq, ["default"]), "default");
     assert.equal(plan.count, 2);
     assert.match(plan.warnings.join(), /immediately: 1 outside the allowed queues\./);
+    assert.deepEqual(plan.startingParentIds, []);
+  }));
+
+test("a plan does not say that a parent with a delay of its own starts immediately", () =>
+  withJobs({}, async ({ bq, jobs }) => {
+    const after = [{ message: PAGE, queue: "default", data: { name: "page" }, delayMs: HOUR }];
+    await jobs.publish(BOOK, {}, { messageId: "b", queue: "books", after, delayMs: HOUR });
+    const plan = await planDropTimers(bq, "default", { where: "data.name:page" });
+    assert.match(plan.warnings.join(), /will start once they have nothing else to wait for: 'b'/);
   }));
 
 test("a drop takes along nested parents that are each on another queue", () =>

@@ -7,8 +7,8 @@
  */
 
 import assert from "node:assert/strict";
-import { deno } from "../../../tools/shell.ts";
-import { test } from "../../fixtures/harness.ts";
+import { deno } from "../../tools/shell.ts";
+import { test } from "../fixtures/harness.ts";
 
 test("a busy worker's finished deliveries do not reach the old generation", async () => {
   const program = "tests/runtime/worker/programs/promoted_bytes.ts";

@@ -6,8 +6,9 @@
  * store such as Redis. A message passes these steps in order:
  *
  * 1. `allowance` estimates how many messages the worker may receive.
- * 2. `filterByLocalLimits` refuses the message if a local limit is full, or if its key or tenant is
- *    paused (`key_pauses.ts`). It counts nothing. Without shared limits, step 4 is next.
+ * 2. `filterByLocalLimits` refuses the message if a local limit is full, if its key or tenant is
+ *    paused (`key_pauses.ts`), or if a higher queue has _claimed_ its key (`key_claims.ts`). It
+ *    counts nothing. Without shared limits, step 4 is next.
  * 3. `takeFromSharedLimits` counts it in all shared limits or in none (`bookings.ts`), while
  *    `keepLocalRoom` holds its local room. Step 2 is then repeated, because time has passed.
  * 4. `reserve` sets its local starts aside, and its run begins.
@@ -15,6 +16,7 @@
  *
  * A store never refunds a start. So step 3 moves to just before step 5 for a run that may not reach
  * user code (`postponeCharges`), and is repeated there if the grant has lapsed (`open_grants.ts`).
+ * A grant whose message a keyed limit then refuses may serve the next message (`spare_starts.ts`).
  *
  * User code includes the user's middleware. The exception is a duplicate that has waited for
  * another run of its message, which counts when its handler starts. A local limit counts a batch

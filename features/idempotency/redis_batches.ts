@@ -13,7 +13,6 @@ import { parseInteger, type RedisCommand } from "./redis_client.ts";
 /** Precedes the token in a claim's value, so that a claim cannot be mistaken for a mark. */
 export const CLAIM_PREFIX = "claim:";
 
-/** Returns the value of a mark. */
 export function markValue(consumer: number | undefined): string {
   return String(consumer ?? 1);
 }
@@ -32,46 +31,54 @@ local function set(key, ...)
   return true
 end`;
 
-/** The reply for a claim or a mark that was written to a full server. */
-export const WRITTEN_WHILE_FULL = -4;
+/**
+ * The reply to a write is one integer: a code from this table, or a number that a claim has found.
+ * - If another claim has the id, it is the milliseconds until that claim expires (0 or more).
+ * - If the id's mark names a consumer, it is the consumer's number, negated.
+ */
+export const REPLY = {
+  /** The mark was written, or a claim found a mark that names no consumer. */
+  marked: -1,
+  claimed: -2,
+  /** A write in a batch raised an error. The caller resends it individually. */
+  failed: -3,
+  /** The claim or mark was written, although the server is full. */
+  writtenWhileFull: -4,
+} as const;
+
+const CONSUMER_DIGITS = 9;
 
 /** A client may resend a claim whose reply was lost, so a claim that finds its own token succeeds. */
 const CLAIM_FUNCTION = `${SET_FUNCTION}
 local function claim(key, value, ms)
-  local held = redis.call('GET', key)
-  if not held or held == value then
-    return set(key, value, 'PX', ms) and ${WRITTEN_WHILE_FULL} or -2
+  local stored = redis.call('GET', key)
+  if not stored or stored == value then
+    return set(key, value, 'PX', ms) and ${REPLY.writtenWhileFull} or ${REPLY.claimed}
   end
-  if #held == 9 and string.find(held, '^[1-9]%d+$') then return -tonumber(held) end
-  if string.sub(held, 1, ${CLAIM_PREFIX.length}) ~= '${CLAIM_PREFIX}' then return -1 end
+  local names_consumer = #stored == ${CONSUMER_DIGITS} and string.find(stored, '^[1-9]%d+$')
+  if names_consumer then return -tonumber(stored) end
+  if string.sub(stored, 1, ${CLAIM_PREFIX.length}) ~= '${CLAIM_PREFIX}' then return ${REPLY.marked} end
   return math.max(0, redis.call('PTTL', key))
 end`;
 
-/**
- * Claims an id. KEYS: the id's key. ARGV: the claim's value, the lease in ms.
- * Returns -2 or `WRITTEN_WHILE_FULL` if it got the claim, the negated consumer if the id is marked
- * (-1 if the mark names none), and otherwise the milliseconds until the existing claim expires.
- */
+/** Claims an id. KEYS: the id's key. ARGV: the claim's value, the lease in ms. See `REPLY`. */
 export const CLAIM_SCRIPT: string = `${CLAIM_FUNCTION}
 return claim(KEYS[1], ARGV[1], ARGV[2])`;
 
-/** The reply for a write in a batch that raised an error. The caller resends it individually. */
-const WRITE_FAILED = -3;
-
 /**
  * Writes claims and marks. KEYS: one per write. ARGV: for each key, its value and its lifetime in
- * ms ('' for forever). Returns for each key a reply as for `CLAIM_SCRIPT`, or `WRITE_FAILED`.
+ * ms ('' for forever). Returns one reply for each key (see `REPLY`).
  */
 const BATCH_SCRIPT = `${CLAIM_FUNCTION}
 local function write(key, value, ms)
   if string.sub(value, 1, ${CLAIM_PREFIX.length}) == '${CLAIM_PREFIX}' then return claim(key, value, ms) end
-  if ms == '' then return set(key, value) and ${WRITTEN_WHILE_FULL} or -1 end
-  return set(key, value, 'PX', ms) and ${WRITTEN_WHILE_FULL} or -1
+  if ms == '' then return set(key, value) and ${REPLY.writtenWhileFull} or ${REPLY.marked} end
+  return set(key, value, 'PX', ms) and ${REPLY.writtenWhileFull} or ${REPLY.marked}
 end
 local results = {}
 for n, key in ipairs(KEYS) do
   local ok, result = pcall(write, key, ARGV[2 * n - 1], ARGV[2 * n])
-  results[n] = ok and result or ${WRITE_FAILED}
+  results[n] = ok and result or ${REPLY.failed}
 end
 return results`;
 
@@ -139,9 +146,8 @@ export class RedisBatches {
     ]);
     try {
       const replies = await this.#runScript(BATCH_SCRIPT, writes.map(({ key }) => key), args);
-      return (replies as unknown[]).map(parseInteger).map((code) =>
-        code === WRITE_FAILED ? undefined : code
-      );
+      const integers = (replies as unknown[]).map(parseInteger);
+      return integers.map((reply) => reply === REPLY.failed ? undefined : reply);
     } catch (error) {
       // Redis returns these errors before it runs the script, and a single key can cause them. The
       // callers send their writes individually, and batching is off until another probe succeeds.

@@ -15,8 +15,8 @@ import {
   CLAIM_SCRIPT,
   markValue,
   RedisBatches,
+  REPLY,
   SET_FUNCTION,
-  WRITTEN_WHILE_FULL,
 } from "./redis_batches.ts";
 import {
   createCommandSender,
@@ -139,7 +139,7 @@ export function redisStore(
       const expiryArgs = ttlMs > 0 ? ["PX", formatMs(ttlMs)] : [];
       const ms = ttlMs > 0 ? ttlMs : null;
       const reply = batches.add && await batches.add({ key, token: null, consumer, ms });
-      if (reply === WRITTEN_WHILE_FULL) fullServerWarning.recordFullServer();
+      if (reply === REPLY.writtenWhileFull) fullServerWarning.recordFullServer();
       if (reply === undefined) {
         // No batch wrote the mark. Use a plain SET, and the script only if the server is full.
         await send(["SET", key, markValue(consumer), ...expiryArgs], key).catch((error) => {
@@ -171,12 +171,12 @@ export function redisStore(
       const reply =
         (batches.add && await batches.add({ key: await toKey(id), token, ms: leaseMs })) ??
           await runScript(CLAIM_SCRIPT, id, CLAIM_PREFIX + token, formatMs(leaseMs));
-      // `CLAIM_SCRIPT` describes the replies.
-      if (reply === -2 || reply === WRITTEN_WHILE_FULL) {
-        return fullServerWarning.claimed(reply === WRITTEN_WHILE_FULL);
+      if (reply === REPLY.claimed || reply === REPLY.writtenWhileFull) {
+        return fullServerWarning.claimed(reply === REPLY.writtenWhileFull);
       }
+      // The id is taken. `REPLY` describes how the reply encodes a wait or a consumer.
       if (reply >= 0) return { kind: "inProgress", forMs: reply };
-      return doneBy(reply === -1 ? undefined : -reply);
+      return doneBy(reply === REPLY.marked ? undefined : -reply);
     },
     extend: async (id, token, leaseMs) =>
       await runScript(EXTEND_SCRIPT, id, CLAIM_PREFIX + token, formatMs(leaseMs)) === 1,

@@ -116,7 +116,7 @@ export function withCompanion(
     async runsAlone(delivery, isAlone = true): Promise<void> {
       if (isAlone) await intake?.flushHeld();
       await source.runsAlone?.(delivery, isAlone);
-      await crashCounts?.runsAlone(delivery, isAlone);
+      await crashCounts?.setAlone(delivery, isAlone);
     },
     ...(intake && source.resize && { resize: (window) => intake.resize(window) }),
     async close(options): Promise<void> {

@@ -29,10 +29,9 @@ const MIN_SUSPECT_CRASHES = 2;
 interface DeliveryCounters {
   /** The solo counter's key. The shared counter's key is the same with `+` in front. */
   readonly key: string;
-  /** The solo counter's value when the delivery arrived. */
-  readonly soloAtArrival: number;
-  /** The amount added to the solo counter while the delivery runs alone, and otherwise 0. */
-  soloAdded: number;
+  /** The amount by which the solo counter is raised while `isAlone` is true. */
+  readonly soloIncrement: number;
+  isAlone: boolean;
 }
 
 /** Counts for one subscription. Deliveries that arrive while the store is down are not counted. */
@@ -61,30 +60,33 @@ export class CrashCounts {
     );
     // `values` alternates shared and solo counts, and is empty if the call has failed. The counters
     // may have been raised even then, so track these deliveries anyway.
-    for (let i = 0; i < redeliveries.length; i++) {
-      const [delivery, key, soloCount] = [redeliveries[i]!, keys[i]!, values[2 * i + 1] ?? 0];
+    for (const [i, delivery] of redeliveries.entries()) {
+      const key = keys[i]!;
+      const sharedCount = values[2 * i] ?? 0;
+      const soloCount = values[2 * i + 1] ?? 0;
       // Identical bodies share counters. Neither this delivery nor an unsettled twin is a crash.
       const twins = [...this.#countersByDelivery.values()].filter((other) => other.key === key);
-      const sharedCrashes = (values[2 * i] ?? 0) - 1 - twins.length;
+      const sharedCrashes = sharedCount - 1 - twins.length;
       const crashes = Math.max(soloCount, sharedCrashes >= MIN_SUSPECT_CRASHES ? 1 : 0);
-      this.#countersByDelivery.set(delivery, { key, soloAtArrival: soloCount, soloAdded: 0 });
+      // Running alone adds 1 for the possible crash. A counter at 0 also gets 1 for being a suspect.
+      const soloIncrement = soloCount === 0 ? 2 : 1;
+      this.#countersByDelivery.set(delivery, { key, soloIncrement, isAlone: false });
       if (crashes > (delivery.crashes ?? 0)) Object.assign(delivery, { crashes });
     }
   }
 
   /** Sets whether a crash from now on counts against this message alone. It never rejects. */
-  async runsAlone(delivery: Delivery, isAlone: boolean): Promise<void> {
+  async setAlone(delivery: Delivery, isAlone: boolean): Promise<void> {
     const counters = this.#countersByDelivery.get(delivery);
-    if (counters === undefined || this.isAlone(delivery) === isAlone) return;
-    const addedBefore = counters.soloAdded;
-    // A counter at 0 gets 1 for being a suspect, and 1 for the possible crash.
-    counters.soloAdded = !isAlone ? 0 : counters.soloAtArrival === 0 ? 2 : 1;
-    await this.#changeCounters([{ key: counters.key, by: counters.soloAdded - addedBefore }]);
+    if (counters === undefined || counters.isAlone === isAlone) return;
+    counters.isAlone = isAlone;
+    const { key, soloIncrement } = counters;
+    await this.#changeCounters([{ key, by: isAlone ? soloIncrement : -soloIncrement }]);
   }
 
-  /** Returns true from `runsAlone` until that is undone or the delivery has ended. */
+  /** Returns the value last given to `setAlone`, or false if the delivery is not being counted. */
   isAlone(delivery: Delivery): boolean {
-    return (this.#countersByDelivery.get(delivery)?.soloAdded ?? 0) > 0;
+    return this.#countersByDelivery.get(delivery)?.isAlone ?? false;
   }
 
   /**
@@ -97,16 +99,15 @@ export class CrashCounts {
   ended(delivery: Delivery, settlement: Settlement | undefined): Promise<unknown> | undefined {
     const counters = this.#countersByDelivery.get(delivery);
     if (counters === undefined) return undefined;
-    const { key, soloAdded: added } = counters;
+    const { key, soloIncrement, isAlone } = counters;
     this.#countersByDelivery.delete(delivery);
     const shouldRemove = settlement?.kind === "ack" || settlement?.kind === "deadLetter" ||
       settlement?.kind === "retry";
     this.#pendingBatch ??= { changes: [], sent: Promise.resolve().then(() => this.#flushBatch()) };
-    this.#pendingBatch.changes.push({ key: `+${key}`, by: shouldRemove ? null : -1 });
-    if (shouldRemove || added > 0) {
-      this.#pendingBatch.changes.push({ key, by: shouldRemove ? null : -added });
-    }
-    return this.#pendingBatch.sent;
+    const { changes, sent } = this.#pendingBatch;
+    changes.push({ key: `+${key}`, by: shouldRemove ? null : -1 });
+    if (shouldRemove || isAlone) changes.push({ key, by: shouldRemove ? null : -soloIncrement });
+    return sent;
   }
 
   /** Lowers the counters of the deliveries that were never settled. */

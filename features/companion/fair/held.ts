@@ -29,7 +29,8 @@ export interface HeldMessage extends IncomingMessage {
 
 /**
  * Keeps messages in round-robin order by key, and extends their leases. A message is either
- * _waiting_, or _reserved_ while it is being moved. `size` and `bytes` count both kinds.
+ * _waiting_ for the worker, or off the waiting list while `Mover` moves it. `size` and `bytes` count
+ * both kinds.
  */
 export class HeldBuffer {
   /** The total size of the bodies. */
@@ -77,7 +78,7 @@ export class HeldBuffer {
       this.#byDelivery.set(delivery, { message, lease });
       this.bytes += delivery.body.length;
     }
-    this.unreserve(messages);
+    this.addToWaiting(messages);
   }
 
   /** Removes up to `max` messages for the worker. With `room`, it skips keys that have no room. */
@@ -91,10 +92,10 @@ export class HeldBuffer {
     return taken;
   }
 
-  /** Hides messages from the worker while they are being moved. */
-  reserve(messages: readonly HeldMessage[]): void {
-    const reserved = new Set(messages);
-    this.#waiting = this.#waiting.filter((message) => !reserved.has(message));
+  /** Hides messages from the worker. They stay in the buffer, and their leases are still extended. */
+  removeFromWaiting(messages: readonly HeldMessage[]): void {
+    const hidden = new Set(messages);
+    this.#waiting = this.#waiting.filter((message) => !hidden.has(message));
   }
 
   /**
@@ -102,19 +103,20 @@ export class HeldBuffer {
    * key's second. Unless a message has already had its turn (`hasHadTurn`), it also ranks after its
    * key's entries in the line.
    */
-  unreserve(messages: readonly HeldMessage[]): void {
+  addToWaiting(messages: readonly HeldMessage[]): void {
     const countByKey = new Map<string | undefined, number>();
-    const ranked = [...this.#waiting, ...messages.filter(({ isLost }) => !isLost)].map((one) => {
-      const count = countByKey.get(one.key) ?? 0;
-      countByKey.set(one.key, count + 1);
-      return { one, rank: count + (one.hasHadTurn ? 0 : this.#rounds.roundsOccupiedBy(one.key)) };
+    const added = messages.filter(({ isLost }) => !isLost);
+    const ranked = [...this.#waiting, ...added].map((message) => {
+      const { key, hasHadTurn } = message;
+      const count = countByKey.get(key) ?? 0;
+      countByKey.set(key, count + 1);
+      return { message, rank: count + (hasHadTurn ? 0 : this.#rounds.roundsOccupiedBy(key)) };
     });
-    this.#waiting = ranked.sort((a, b) => a.rank - b.rank).map(({ one }) => one);
+    this.#waiting = ranked.sort((a, b) => a.rank - b.rank).map(({ message }) => message);
   }
 
   remove(messages: readonly HeldMessage[]): void {
-    // `reserve` is used here only to take the messages off the waiting list.
-    if (messages.length > 0) this.reserve(messages);
+    if (messages.length > 0) this.removeFromWaiting(messages);
     for (const { delivery } of messages) {
       this.#byDelivery.get(delivery)?.lease?.stop();
       const wasHeld = this.#byDelivery.delete(delivery);
@@ -140,11 +142,8 @@ export class HeldBuffer {
  * Returns true if the message's key has room in the worker, and then counts the message in `room`.
  * A message that cannot be moved is always admitted.
  */
-export function tryAdmit(
-  { key, hasHadTurn: isDue, isMovable }: HeldMessage,
-  room: KeyRoom,
-): boolean {
-  if (isMovable && !room.admits(key, isDue)) return false;
+export function tryAdmit({ key, hasHadTurn, isMovable }: HeldMessage, room: KeyRoom): boolean {
+  if (isMovable && !room.admits(key, hasHadTurn)) return false;
   room.add(key);
   return true;
 }

@@ -126,14 +126,14 @@ export class Mover {
     if (!await this.hasRoom()) return;
     const messages = this.#selectExcess();
     if (messages.length === 0) return;
-    held.reserve(messages);
+    held.removeFromWaiting(messages);
     let entries: AddResult["entries"] = [];
     try {
       const added = await line.add(messages);
       entries = added.isUncertain ? await this.#verifyWrite(added.entries) : added.entries;
     } finally {
       const unmoved = messages.filter((_, i) => entries[i] === undefined);
-      held.unreserve(unmoved);
+      held.addToWaiting(unmoved);
       const hasFailed = unmoved.some(({ isIdTaken }) => !isIdTaken);
       if (hasFailed && this.#parts.calls.waitsForReplicas) void this.#awaitReplicas();
     }
@@ -160,7 +160,7 @@ export class Mover {
 
   /**
    * Finds out which entries an unanswered write has stored. It retries until the store answers or
-   * the worker stops. The messages stay reserved meanwhile, because they might otherwise run twice.
+   * the worker stops. The messages stay hidden meanwhile, because they might otherwise run twice.
    */
   async #verifyWrite(entries: AddResult["entries"]): Promise<AddResult["entries"]> {
     const { line, receiving } = this.#setup;

@@ -153,7 +153,7 @@ export class Bookings {
   }
 
   #promisedAtMs(active: ActiveDelivery): number {
-    return Math.min(...this.#turns.map((turns) => turns.promisedAtMs(active)));
+    return Math.min(...this.#turns.map((turns) => turns.promisedAtMs(active) ?? Infinity));
   }
 
   /** Sets what the store must be asked for a candidate, and the obstacle if one is known already. */

@@ -91,9 +91,10 @@ export class CostTurns {
   readonly #largeTurns: Map<string, LargeTurn> = new BoundedMap(MAX_REMEMBERED);
   readonly #inMean: WeakSet<ActiveDelivery> = new WeakSet();
   /** Until then, the queue receives nothing, because not even an ordinary message would fit. */
-  #closedUntilMs = -Infinity;
-  #largeWaitsUntilMs = -Infinity;
-  #ownTurn = { renewAtMs: -Infinity, untilMs: -Infinity };
+  #closedUntilMs: number | undefined;
+  #largeWaitsUntilMs: number | undefined;
+  /** The turn that a message of this queue took last. It may have lapsed. */
+  #ownTurn: { readonly renewAtMs: number; readonly untilMs: number } | undefined;
 
   constructor(counter: Counter, windows: SlidingWindows, clock: Clock, store?: SharedLimit) {
     this.counter = counter;
@@ -105,9 +106,10 @@ export class CostTurns {
   /** Converts the limit's room to messages. It allows at least one, which may be free. */
   allowance(room: number): Pick<RateLimitGrant, "left" | "waitMs"> {
     const nowMs = this.#clock.elapsed();
+    let opensAtMs = this.#closedUntilMs ?? nowMs;
     // The message that has the turn may have been requeued, and must be back in time to renew it.
-    const { renewAtMs, untilMs } = this.#ownTurn;
-    const opensAtMs = Math.min(this.#closedUntilMs, nowMs < untilMs ? renewAtMs : Infinity);
+    const turn = this.#ownTurn;
+    if (turn && nowMs < turn.untilMs) opensAtMs = Math.min(opensAtMs, turn.renewAtMs);
     if (nowMs < opensAtMs) return { left: 0, waitMs: opensAtMs - nowMs };
     return { left: Math.max(1, Math.floor(room / this.meanCost)), waitMs: 0 };
   }
@@ -119,7 +121,7 @@ export class CostTurns {
 
   /** True from the refusal of a large message until a while after its next try is due. */
   get hasLargeWaiting(): boolean {
-    return this.#clock.elapsed() < this.#largeWaitsUntilMs;
+    return this.#largeWaitsUntilMs !== undefined && this.#clock.elapsed() < this.#largeWaitsUntilMs;
   }
 
   /** Returns a delivery's cost, and adds it to the mean the first time. */
@@ -130,13 +132,14 @@ export class CostTurns {
     return cost;
   }
 
-  /** Returns the time that a delivery was promised, or Infinity if it has not been refused. */
-  promisedAtMs(active: ActiveDelivery): number {
-    return this.#promiseOf(active)?.atMs ?? Infinity;
+  /** Returns the time that a delivery was promised, or undefined if it has not been refused. */
+  promisedAtMs(active: ActiveDelivery): number | undefined {
+    return this.#promiseOf(active)?.atMs;
   }
 
   #isOvertaken(active: ActiveDelivery): boolean {
-    return this.promisedAtMs(active) <= this.#clock.elapsed();
+    const promise = this.#promiseOf(active);
+    return promise !== undefined && promise.atMs <= this.#clock.elapsed();
   }
 
   /** Returns true if a delivery has taken the turn, or is large and takes it at its next try. */
@@ -193,13 +196,10 @@ export class CostTurns {
     const standing = this.#standingOf(active);
     if (standing === "ordinary") return this.#pausedMs(turnNameOf(name));
     const large = this.#largeTurns.get(name);
-    const isBehindOlder = large && large.promisedAtMs < this.promisedAtMs(active);
+    const isBehindOlder = large && large.promisedAtMs < this.promisedAtMs(active)!;
     const behindOlderMs = isBehindOlder ? Math.max(0, large.untilMs - this.#clock.elapsed()) : 0;
     if (standing === "insisting") return behindOlderMs;
-    const yieldsMs = Math.min(
-      this.#pausedMs(largeTurnNameOf(name)),
-      this.#patienceMs(active),
-    );
+    const yieldsMs = Math.min(this.#pausedMs(largeTurnNameOf(name)), this.#patienceMs(active));
     return Math.max(behindOlderMs, yieldsMs);
   }
 
@@ -263,23 +263,23 @@ export class CostTurns {
     const cost = costOf(this.counter, active);
     const isCostly = cost > COSTLY_FACTOR * this.meanCost;
     if (!isCostly) {
-      const wasClosed = nowMs < this.#closedUntilMs;
-      this.#closedUntilMs = Math.min(wasClosed ? this.#closedUntilMs : Infinity, nowMs + waitMs);
+      const opensAtMs = this.#closedUntilMs ?? nowMs;
+      const fitsAtMs = nowMs + waitMs;
+      this.#closedUntilMs = nowMs < opensAtMs ? Math.min(opensAtMs, fitsAtMs) : fitsAtMs;
     }
     this.#store?.noteShortage(name);
     const retryMs = Math.min(waitMs, promise.atMs > nowMs ? promise.atMs - nowMs : RENEW_TURN_MS);
     if (this.#isLarge(active)) {
       const untilMs = Math.max(nowMs + waitMs, promise.atMs) + RENEW_TURN_MS;
-      this.#largeWaitsUntilMs = Math.max(this.#largeWaitsUntilMs, untilMs);
+      this.#largeWaitsUntilMs = Math.max(this.#largeWaitsUntilMs ?? untilMs, untilMs);
     }
     const hasTurn = promise.checkedAtMs !== undefined;
     return { limit, name, waitMs, cost, shortage: { retryMs, isCostly, hasTurn } };
   }
 
   #promiseOf(active: ActiveDelivery): PromisedStart | undefined {
-    return this.#promises.size > 0
-      ? this.#promises.get(promiseKeyOf(this.counter, active))
-      : undefined;
+    if (this.#promises.size === 0) return undefined;
+    return this.#promises.get(promiseKeyOf(this.counter, active));
   }
 
   #promise(active: ActiveDelivery, afterMs: number): PromisedStart {

@@ -77,7 +77,7 @@ export interface Pass<S extends Step> extends HoldOptions {
   /**
    * If true, the messages that stay keep their order. Once the pass has restored a message on an
    * ordered queue, it must also restore all the later ones, even beyond `max` or after the caller
-   * stops iterating. On a long queue, the `few` option can lift this requirement.
+   * stops iterating. On a long queue, the `shortPass` option can lift this requirement.
    */
   readonly keepsOrder?: boolean | undefined;
   readonly stop: AbortSignal;
@@ -105,12 +105,12 @@ export async function* runPass<S extends Step>(
   source: Source,
   pass: Pass<S>,
 ): AsyncGenerator<BatchResult<S>> {
-  const { max, rate, stop, inPlace, keepsOrder = false, few } = pass;
+  const { max, rate, stop, inPlace, keepsOrder = false, shortPass } = pass;
   const batchSize = batchSizeOf(rate);
   const head = new Head(source, pass);
   let examinedCount = 0;
   let hasFailed = false;
-  const expectedRemaining = (): number => (few?.expected ?? max) - examinedCount;
+  const expectedRemaining = (): number => (shortPass?.expected ?? max) - examinedCount;
   const batches = inPlace
     ? source.peekDeliveries(batchSize, max)
     : source.receiveBatches(batchSize, max, keepsOrder, expectedRemaining);

@@ -38,7 +38,7 @@ export interface HoldOptions {
   /** The queue's length when the pass started. */
   readonly length?: number | undefined;
   /** Enables holding. Without it, every message that stays is restored. */
-  readonly few?: ShortPass | undefined;
+  readonly shortPass?: ShortPass | undefined;
   /** Called at most once, before the pass starts to republish the whole queue. */
   readonly onWholeQueue?: ((count: number, queue: string) => unknown) | undefined;
 }
@@ -67,7 +67,7 @@ export class Head {
     this.#source = source;
     this.#options = options;
     this.#startMs = source.clock.elapsed();
-    this.#isHolding = options.few !== undefined;
+    this.#isHolding = options.shortPass !== undefined;
   }
 
   /** True if the pass must also restore the rest of the queue to keep its order. */
@@ -77,15 +77,15 @@ export class Head {
 
   /** True if the pass may change the queue's order rather than republish a long queue in full. */
   get #mayReorder(): boolean {
-    const { few, length = 0 } = this.#options;
-    return few !== undefined && length > MAX_HELD &&
-      (few.mayReorder || (few.takesAny === true && this.#isHolding));
+    const { shortPass, length = 0 } = this.#options;
+    return shortPass !== undefined && length > MAX_HELD &&
+      (shortPass.mayReorder || (shortPass.takesAny === true && this.#isHolding));
   }
 
   /** Counts a received batch, and returns the messages to pass over. */
   recordBatch(deliveries: readonly Delivery[]): Delivery[] {
     this.#receivedCount += deliveries.length;
-    const mayPassOver = this.#options.few?.takesAny && this.#mayReorder &&
+    const mayPassOver = this.#options.shortPass?.takesAny && this.#mayReorder &&
       this.#receivedCount <= MAX_HELD;
     const passedOver = mayPassOver ? deliveries.filter(isAtDeliveryLimit) : [];
     this.passedOverCount = passedOver.length;
@@ -125,7 +125,7 @@ export class Head {
     await source.settle(this.#held.splice(0), "return");
     if (this.#restoredCount === 0 || !this.#mayReorder) return;
     if (this.#receivedCount >= this.#options.length!) return;
-    const whoIsAffected = this.#options.few?.takesAny ? "This redrive" : "The next command";
+    const whoIsAffected = this.#options.shortPass?.takesAny ? "This redrive" : "The next command";
     source.warn(
       `the order of '${source.queue}' has changed: ${this.#restoredCount} of its first messages ` +
         `could not be put back in place, and are now at the end. ${whoIsAffected} may select ` +

@@ -39,17 +39,18 @@ export async function* passesOver(
   const max = inPlace && !knowsBodies ? lastPosition : Infinity;
   // Wait for the lock that keeps other operators off the queue, if the broker needs one.
   await source.lock();
-  // `few` lets the pass leave skipped messages unacknowledged, and requeue them without a publish.
-  const few = mayRequeueHead(bq, source.queue)
+  // A short pass leaves skipped messages unacknowledged, and requeues them without a publish.
+  const shortPass = mayRequeueHead(bq, source.queue)
     ? { expected: lastPosition, mayReorder: true }
     : undefined;
   const { peek: canPeek, size: canReportSize } = bq.transport.capabilities;
   // On a broker that can peek but not remove in place, counting may cost as much as the pass.
   const mayCount = !inPlace && canReportSize && (!canPeek || removesInPlace(bq.transport));
-  const length = mayCount && (few || onWholeQueue) ? (await source.size()).ready : undefined;
+  const length = mayCount && (shortPass || onWholeQueue) ? (await source.size()).ready : undefined;
   for (let passesLeft = knowsBodies ? MAX_PASSES : 1; passesLeft > 0; passesLeft--) {
     const remainingBefore = countRemaining();
-    for await (const batch of runPass(source, { ...pass, max, keepsOrder: true, few, length })) {
+    const batches = runPass(source, { ...pass, max, keepsOrder: true, shortPass, length });
+    for await (const batch of batches) {
       yield batch;
       if (countRemaining() === 0) return;
     }

@@ -148,7 +148,7 @@ export class PlanScan {
       signal,
       receive,
       onWholeQueue,
-      few: earlyEndOptions,
+      shortPass: earlyEndOptions,
       onUnseen: (count) => {
         this.skipped.set("unseen", count);
         return onUnseen?.(count);

@@ -1,8 +1,9 @@
 /**
  * Browses a queue without removing its messages. Searches, exports, groups and plans share this
- * scan. In identifiers, a _look_ is one such browse.
+ * scan. In identifiers, a _look_ is one such browse, and the _line_ is the backlog that a fair queue
+ * keeps in the companion's store.
  *
- * How it works depends on the transport's capabilities:
+ * How a scan reads the broker depends on the transport's capabilities:
  *
  * - With `peek` alone, browsing has no side effects.
  * - With `peek` and `peekReceives`, the transport receives the messages and requeues them.
@@ -89,15 +90,15 @@ export const LOOK_CHECKS: Readonly<Record<keyof Look, OptionCheck>> = {
   onWholeQueue: callable,
 };
 
-/** The options of a scan. `after` is the cursor of the message after which the scan starts. */
 export interface ScanOptions extends Omit<Look, "where"> {
   /** Maximum number of messages to read. */
   readonly max?: number | undefined;
+  /** The cursor of the message after which the scan starts. */
   readonly after?: string | undefined;
   /** Set if the caller will probably stop early, so that requeueing may replace republishing. */
-  readonly few?: ShortPass | undefined;
-  /** Called if the scan saw fewer messages than it first counted. Others may have removed them. */
-  readonly onShort?: (() => void) | undefined;
+  readonly shortPass?: ShortPass | undefined;
+  /** Called if the scan saw fewer messages than it first counted, even if others removed them. */
+  readonly onMissing?: (() => void) | undefined;
 }
 
 /** For a peek without side effects. Large, as a batch's timeout costs as much as ten messages. */
@@ -202,37 +203,32 @@ async function countExpected(source: Source): Promise<number> {
   }
 }
 
-/**
- * Yields a queue's messages in batches: first from the broker, then from the _line_, the backlog
- * that a fair queue keeps in the companion store. A cursor into the line skips the broker.
- */
+/** Yields the broker's messages and then the line's. A cursor into the line skips the broker. */
 export async function* scan(
   bq: BabelQueue,
   queue: string,
-  range: ScanOptions & Pick<LineReadOptions, "onUnread">,
+  options: ScanOptions & Pick<LineReadOptions, "onUnread">,
 ): AsyncGenerator<readonly RawMessage[]> {
-  const { signal, onUnread = (text) => warn(bq, text) } = range;
-  const backlogCursor = isLineCursor(range.after) ? range.after : undefined;
-  let max = range.max ?? Infinity;
-  for await (const batch of backlogCursor === undefined ? scanBroker(bq, queue, range) : []) {
+  const { signal, onUnread = (text) => warn(bq, text) } = options;
+  const lineCursor = isLineCursor(options.after) ? options.after : undefined;
+  let max = options.max ?? Infinity;
+  const brokerBatches = lineCursor === undefined ? scanBroker(bq, queue, options) : [];
+  for await (const batch of brokerBatches) {
     max -= batch.length;
     yield batch;
   }
-  for await (
-    const page of readLineEntries(bq, queue, { signal, max, after: backlogCursor, onUnread })
-  ) {
-    yield page.map(({ message }) => message);
-  }
+  const linePages = readLineEntries(bq, queue, { signal, max, after: lineCursor, onUnread });
+  for await (const page of linePages) yield page.map(({ message }) => message);
 }
 
 /** Yields the messages on the broker in batches, and reports any that it may have missed. */
 export async function* scanBroker(
   bq: BabelQueue,
   queue: string,
-  range: ScanOptions,
+  options: ScanOptions,
 ): AsyncGenerator<readonly RawMessage[]> {
-  const { signal = new AbortController().signal, receive, max = Infinity, after } = range;
-  const { onUnseen, onUnsure, onShort } = range;
+  const { signal = new AbortController().signal, receive, max = Infinity, after } = options;
+  const { onUnseen, onUnsure, onMissing } = options;
   assertQueueName(queue);
   assertMayBrowse(bq, `'${queue}'`, receive);
   const { name, capabilities } = bq.transport;
@@ -245,20 +241,20 @@ export async function* scanBroker(
   try {
     await source.connect();
     await source.lock(); // Waits for a lock against other operators, if the broker needs one.
+    // If no count includes the messages that workers hold, only the workers can be reported.
     const workerCount = onUnsure ? await hiddenWorkersOf(bq, source, signal) : 0;
     if (workerCount > 0) await onUnsure!(workerCount);
-    const mustCount = after === undefined &&
-      (onShort || (onUnseen && mayMissHeld(bq.transport)));
-    const expectedCount = mustCount ? await countExpected(source) : 0;
-    const few = mayRequeueHead(bq, queue) ? range.few : undefined;
+    const reportsMissing = onMissing || (onUnseen && mayMissHeld(bq.transport));
+    const expectedCount = reportsMissing && after === undefined ? await countExpected(source) : 0;
+    const shortPass = mayRequeueHead(bq, queue) ? options.shortPass : undefined;
     let seenCount = 0;
-    for await (const batch of readBatches(source, { ...range, few }, signal)) {
+    for await (const batch of readBatches(source, { ...options, shortPass }, signal)) {
       seenCount += batch.length;
       yield batch;
     }
     signal.throwIfAborted();
     if (seenCount >= Math.min(expectedCount, max)) return;
-    onShort?.();
+    onMissing?.();
     // Count again, so that messages that were removed during the scan are not reported as held.
     const unseenCount = Math.min(expectedCount, await countExpected(source)) - seenCount;
     if (unseenCount > 0) await onUnseen?.(unseenCount);
@@ -269,7 +265,7 @@ export async function* scanBroker(
 
 async function* readBatches(
   source: Source,
-  { max = Infinity, after, few, onWholeQueue }: ScanOptions,
+  { max = Infinity, after, shortPass, onWholeQueue }: ScanOptions,
   stop: AbortSignal,
 ): AsyncGenerator<readonly RawMessage[]> {
   const { peek, peekReceives, size } = source.transport.capabilities;
@@ -279,26 +275,27 @@ async function* readBatches(
   if (length === 0) return;
   // Without `peek`, run a redrive pass that moves nothing: it receives and puts back each message.
   const pass = { decide: leaveAll, max, rate: Infinity, inPlace: false, keepsOrder: true, stop };
-  for await (const { steps, errors } of runPass(source, { ...pass, length, few, onWholeQueue })) {
+  const batches = runPass(source, { ...pass, length, shortPass, onWholeQueue });
+  for await (const { steps, errors } of batches) {
     if (errors.length > 0) throw errors[0];
     yield steps.map(({ delivery }) => delivery);
   }
 }
 
-/** Yields the first `range.max` messages that match the filter. */
+/** Yields the first `options.max` messages that match the filter. */
 export async function* scanMatching(
   bq: BabelQueue,
   queue: string,
   selection: Selection,
-  range: ScanOptions,
+  options: ScanOptions,
 ): AsyncGenerator<ParsedMessage> {
-  let remaining = Math.min(range.max ?? Infinity, selection.max);
+  let remaining = Math.min(options.max ?? Infinity, selection.max);
   // With a filter, there is no telling how many messages must be read to find enough matches.
   const max = selection.matchesAll && !selection.isRestricted ? remaining : Infinity;
-  const few = remaining < Infinity ? { expected: max, mayReorder: true } : undefined;
-  for await (const batch of scan(bq, queue, { ...range, max, few })) {
+  const shortPass = remaining < Infinity ? { expected: max, mayReorder: true } : undefined;
+  for await (const batch of scan(bq, queue, { ...options, max, shortPass })) {
     for (const stored of batch) {
-      range.signal?.throwIfAborted();
+      options.signal?.throwIfAborted();
       const message = new ParsedMessage(queue, stored, bq.internals.limits);
       if (!selection.matches(message)) continue;
       yield message;

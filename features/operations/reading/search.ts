@@ -129,11 +129,11 @@ export async function* exportSelection(
     let sawTooFew = false;
     let addedCount = 0;
     unseenCount = 0;
-    const onShort = (): void => void (sawTooFew = true);
+    const onMissing = (): void => void (sawTooFew = true);
     const scanOptions = {
       ...range,
       max,
-      ...(mayMissMessages && { onShort, onUnseen: (count: number) => unseenCount = count }),
+      ...(mayMissMessages && { onMissing, onUnseen: (count: number) => unseenCount = count }),
       ...(pass === 1 && { onUnsure: onUnsure ?? warnMayBeIncomplete }),
     };
     for await (const message of scanMatching(bq, queue, selection, scanOptions)) {

@@ -7,7 +7,6 @@
 
 import type { BabelQueue } from "@bq/core";
 import { exportMessages, type ImportOptions, type Plan, planImport } from "@bq/core/operations";
-import { hasTooManyValues, readJsonFile } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { count, examples } from "../terminal/arguments.ts";
 import { confirmBrowse } from "../steps/consent.ts";
@@ -98,10 +97,10 @@ async function planFileImport(
   { path, name }: { readonly path: string; readonly name: string },
   options: ImportOptions,
 ): Promise<Plan> {
-  let last = { line: 0, nthInLine: 0, text: "" };
+  let last = { line: 0, nthInLine: 0 };
   async function* readLines(): AsyncGenerator<string> {
     for await (const { line, text } of readJsonValues(io, path, name, bq.internals.limits)) {
-      last = { line, nthInLine: line === last.line ? last.nthInLine + 1 : 1, text };
+      last = { line, nthInLine: line === last.line ? last.nthInLine + 1 : 1 };
       const problem = heapProblem(text);
       if (problem) throw new Error(`Cannot import line ${line}: ${problem}. Nothing was sent.`);
       yield text.includes("\n") ? text.replace(/\r?\n/g, " ") : text;
@@ -119,24 +118,6 @@ async function planFileImport(
     const isFailedJobsDump = !reason.includes("failed_jobs") &&
       await holdsFailedJobs(readJsonValues(io, path, name, bq.internals.limits)).catch(() => false);
     const hint = isFailedJobsDump ? `; ${FAILED_JOBS_HINT}` : "";
-    const throwImportError = (detail: string): never => {
-      throw new Error(`Cannot import ${position}: ${detail}${hint}. Nothing was sent.`, { cause });
-    };
-    // A value that is too large cannot be parsed again, so report the original reason.
-    if (hasTooManyValues(new TextEncoder().encode(last.text))) throwImportError(reason);
-    // Parse the value again to locate a syntax error. `readJsonFile` counts lines from the start of
-    // the value, so convert its line number to the file's.
-    readJsonFile(
-      last.text,
-      (syntaxError) =>
-        throwImportError(
-          syntaxError.replace(/line (\d+), column \d+$/, (_, lineInValue) =>
-            `line ${last.line + Number(lineInValue) - 1}`),
-        ),
-    );
-    return throwImportError(reason);
-  } finally {
-    // The plan keeps the `readLines` closure alive, so release this text, which may be very large.
-    last.text = "";
+    throw new Error(`Cannot import ${position}: ${reason}${hint}. Nothing was sent.`, { cause });
   }
 }

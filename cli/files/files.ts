@@ -126,7 +126,6 @@ export async function readText(io: Io, path: string, maxBytes?: number): Promise
   return readTextFile(await readBytes(io, path, maxBytes), readErrorThrower(path));
 }
 
-/** Reads a JSON file. A syntax error is reported with its line and column. */
 export async function readJson(io: Io, path: string): Promise<unknown> {
   return readJsonFile(await readBytes(io, path), readErrorThrower(path));
 }

@@ -1,10 +1,11 @@
 /**
- * Decodes UTF-8 text files, and locates syntax errors in JSON files.
+ * Decodes UTF-8 text files and parses JSON files, with errors that never quote the file.
  *
  * @module
  */
 
 import { decodeUtf8, decodeUtf8Lossy } from "../../core/text.ts";
+import { messageOf } from "../../core/thrown.ts";
 
 /**
  * Decodes UTF-8, with or without a byte order mark. Line endings are preserved.
@@ -24,10 +25,10 @@ export function readTextFile(bytes: Uint8Array, refuse: (why: string) => never):
 }
 
 /**
- * Parses a JSON file. Syntax errors are located here, because each engine reports them differently.
+ * Parses a JSON file.
  *
  * @param content The file's bytes or text.
- * @param refuse Throws the caller's error, which names the file. It is given the line and column.
+ * @param refuse Throws the caller's error, which names the file.
  * @returns The parsed value.
  * @internal Exported for the packages of this library.
  */
@@ -40,59 +41,12 @@ export function readJsonFile(
     : readTextFile(content, refuse);
   try {
     return JSON.parse(text);
-  } catch {
+  } catch (error) {
     if (text.trim() === "") return refuse("it is not JSON: it is empty");
-    const [offset, problem] = findSyntaxError(text);
-    return refuse(`it is not JSON: ${problem} at ${positionAt(text, offset)}`);
+    // Engines put an excerpt of the text in double quotes, and that text may be personal.
+    const reason = messageOf(error).replace(/[,:]? ?(\.\.\.)?"[^]*/, "");
+    return refuse(`it is not JSON: ${reason || "unexpected text"}`);
   }
-}
-
-/** Skips whitespace, then captures a string, another scalar, or one character (none at the end). */
-const TOKEN =
-  // deno-lint-ignore no-control-regex
-  /[ \t\r\n]*(?:("(?:[^"\\\0-\x1f]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*")|(-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?|true|false|null)|(.|$))/gsy;
-
-/** Descriptions of common mistakes, keyed by the unexpected character. */
-const MISTAKES: Readonly<Record<string, string>> = {
-  "": "unexpected end of input",
-  "/": "a comment",
-  "#": "a comment",
-  "'": "a single quote",
-  '"': "an unterminated string or invalid escape",
-};
-
-/**
- * Finds the first syntax error in invalid JSON, token by token. `expected` is the parser's state,
- * worded for use in the message. `closers` is the stack of brackets that must still be closed.
- */
-function findSyntaxError(text: string): readonly [at: number, what: string] {
-  const closers: string[] = [];
-  let expected: "a value" | "a name in double quotes" | "a colon" | "a comma" = "a value";
-  let lastToken = "";
-  let lastOffset = 0;
-  for (const { 0: whole, 1: string, 2: scalar, 3: character, index } of text.matchAll(TOKEN)) {
-    const token = string ?? scalar ?? character!;
-    const offset = index + whole.length - token.length;
-    const closer = closers.at(-1);
-    if (token === closer && lastToken === ",") return [lastOffset, "a trailing comma"];
-    if (token === closer && (expected === "a comma" || lastToken === "[" || lastToken === "{")) {
-      closers.pop();
-      expected = "a comma";
-    } else if (expected === "a value" && (token === "[" || token === "{")) {
-      closers.push(token === "[" ? "]" : "}");
-      if (token === "{") expected = "a name in double quotes";
-    } else if (expected === "a value" && character === undefined) expected = "a comma";
-    else if (expected === "a name in double quotes" && string !== undefined) expected = "a colon";
-    else if (expected === "a colon" && token === ":") expected = "a value";
-    else if (expected === "a comma" && token === "," && closer !== undefined) {
-      expected = closer === "}" ? "a name in double quotes" : "a value";
-    } else if (expected === "a comma" && closer === undefined) {
-      return [offset, "unexpected text after the value"];
-    } else return [offset, MISTAKES[character ?? "none"] ?? `${expected} is missing`];
-    lastToken = token;
-    lastOffset = offset;
-  }
-  return [text.length, MISTAKES[""]!];
 }
 
 function positionAt(text: string, offset: number): string {

@@ -63,17 +63,17 @@ const INVALID_INPUTS = [
   {
     what: "a truncated line",
     stdin: `${first}\n\n${second.slice(0, 50)}\n${third}`,
-    error: /line 3: it is not JSON: an unterminated string/,
+    error: /line 3: the entry is not valid JSON/,
   },
   {
     what: "a comment",
     stdin: `${first}\n# a note\n${third}`,
-    error: /line 2: it is not JSON: a comment/,
+    error: /line 2: the entry is not valid JSON/,
   },
   {
     what: "a trailing comma",
     stdin: `${first}\n{\n "a": 1,\n}`,
-    error: /line 2: it is not JSON: a trailing comma at line 3/,
+    error: /line 2: the entry is not valid JSON/,
   },
   {
     what: "an array element that is not a message",
@@ -156,7 +156,7 @@ test("publish sends the data in a file with a BOM, but rejects UTF-16, invalid J
   );
   assert.match(
     assertExitCode(await shop.bq(`publish ${ORDER} @bad`), 1).stderr,
-    /trailing comma at line 2/,
+    /'bad': it is not JSON: \w/,
   );
   assert.match(
     assertExitCode(await shop.bq(`publish ${ORDER} [1]`), 2).stderr,

@@ -560,14 +560,13 @@ test("directoryProvider() refuses a UTF-16 file, and says how to save it", () =>
   });
 });
 
-/** Each message also gives the line, except for a duplicate key. */
 const MALFORMED_SCHEMA_FILES = [
   {
     what: "a trailing comma",
     content: '{\r\n  "type": "object",\r\n}',
-    message: /order\.json.*a trailing comma at line 2/,
+    message: /order\.json.*it is not JSON: \w/,
   },
-  { what: "a comment", content: "{\n// orders\n}", message: /order\.json.*a comment at line 2/ },
+  { what: "a comment", content: "{\n// orders\n}", message: /order\.json.*it is not JSON: \w/ },
   {
     what: "invalid UTF-8",
     content: Uint8Array.from([0x7b, 0x0a, 0x22, 0xf6, 0x22]),
@@ -596,11 +595,11 @@ for (const { what, content, message } of MALFORMED_SCHEMA_FILES) {
   });
 }
 
-test("the error for a trailing comma in a registry names the file and the line", () => {
+test("the error for a trailing comma in a registry names the file", () => {
   withTempFolder((folder) => {
     assert.throws(
       () => providerFromFiles(folder, { "registry.json": '{"schemas":[\n{},\n]}' }),
-      /registry\.json.*a trailing comma at line 2/,
+      /registry\.json.*it is not JSON: \w/,
     );
   });
 });

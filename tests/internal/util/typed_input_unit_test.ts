@@ -178,36 +178,25 @@ test("readTextFile() refuses UTF-16 with a byte order mark", () => {
 });
 
 const INVALID_JSON = [
-  { text: '{\r\n  "a": [1, 2,]\r\n}', cause: "a trailing comma at line 2, column 13" },
-  { text: '{\n  "a": 1,\n}', cause: "a trailing comma at line 2, column 9" },
-  { text: '{\n  // why\n  "a": 1}', cause: "a comment at line 2, column 3" },
-  { text: "{'a': 1}", cause: "a single quote at line 1, column 2" },
-  { text: "{a: 1}", cause: "a name in double quotes is missing at line 1, column 2" },
-  { text: '{"a": 1\n "b": 2}', cause: "a comma is missing at line 2, column 2" },
-  {
-    text: '{"a": "C:\\dir"}',
-    cause: "an unterminated string or invalid escape at line 1, column 7",
-  },
-  { text: '{"a": [', cause: "unexpected end of input at line 1, column 8" },
-  { text: "{} {}", cause: "unexpected text after the value at line 1, column 4" },
-  { text: " \n", cause: "it is empty" },
+  { what: "an unquoted value", text: '{"name": Alice}' },
+  { what: "an unquoted value in a long text", text: `[${'"Alice",'.repeat(9)}\nAlice, "Alice"]` },
+  { what: "a trailing comma", text: '["Alice",\r\n]' },
+  { what: "an invalid escape", text: '["\\uAlice"]' },
+  { what: "a missing comma", text: '{"Alice": 1\n "Alice": 2}' },
+  { what: "an unterminated string", text: '["Alice' },
+  { what: "the word undefined", text: "undefined" },
 ];
 
-for (const { text, cause } of INVALID_JSON) {
-  test(`readJsonFile() refuses invalid JSON with the cause "${cause}"`, () => {
-    assert.throws(() => readJsonFile(text, refuse), { message: `it is not JSON: ${cause}` });
+for (const { what, text } of INVALID_JSON) {
+  test(`readJsonFile() refuses ${what} with a reason that does not quote the text`, () => {
+    assert.throws(() => readJsonFile(text, refuse), ({ message }: Error) => {
+      assert.match(message, /^it is not JSON: \w[^"\n]+$/);
+      assert.doesNotMatch(message, /Ali/);
+      return true;
+    });
   });
 }
 
-test("readJsonFile() reports the line of a trailing comma after any JSON value", async () => {
-  await fc.assert(
-    fc.property(fc.array(fc.jsonValue(), { minLength: 1 }), (list) => {
-      // Drop the line with the closing bracket, so that a comma can go before it.
-      const lines = JSON.stringify(list, null, 1).split("\n").slice(0, -1);
-      assert.throws(() => readJsonFile(`${lines.join("\r\n")},\r\n]`, refuse), {
-        message: new RegExp(`a trailing comma at line ${lines.length},`),
-      });
-    }),
-    SEEDED,
-  );
+test("readJsonFile() says that a blank file is empty", () => {
+  assert.throws(() => readJsonFile(" \n", refuse), { message: "it is not JSON: it is empty" });
 });

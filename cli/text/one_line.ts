@@ -5,7 +5,7 @@
  * @module
  */
 
-import { withoutFrames } from "./frames.ts";
+import { withoutFrames } from "@bq/core/operations";
 
 /** Removes the stack frames and joins the remaining lines, with a `|` before each cause. */
 export function oneLineError(error: string): string {

@@ -33,6 +33,7 @@ export {
 } from "../../core/exact_numbers.ts";
 export { validateFittingIntegers } from "../../runtime/delivery/fit_integers.ts";
 export { checkEnvelope, type EnvelopeFault } from "./model/check.ts";
+export { withoutFrames } from "./model/frames.ts";
 export { diagnose } from "./status/diagnose.ts";
 export { mergePatch } from "./changing/edit_data.ts";
 export { FilterError } from "./filter/error.ts";

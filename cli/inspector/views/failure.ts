@@ -5,8 +5,8 @@
  * @module
  */
 
+import { withoutFrames } from "@bq/core/operations";
 import { html } from "hono/html";
-import { withoutFrames } from "../../text/frames.ts";
 import { errorText, type Html } from "./format.ts";
 
 const CAUSE_SEPARATOR = /\r?\n(?: {4})?Caused by: /;

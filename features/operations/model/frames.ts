@@ -26,7 +26,11 @@ const FRAMES: RegExp = new RegExp(
 
 const CAUSE_SEPARATOR = /\r?\n(?: {4})?Caused by: /;
 
-/** Removes the stack frames, which leaves the message and the causes. */
+/**
+ * Removes the stack frames, which leaves the message and the causes.
+ *
+ * @internal Exported for the packages of this library.
+ */
 export function withoutFrames(error: string): string {
   return error.replace(FRAMES, "");
 }

@@ -12,12 +12,10 @@
 
 import assert from "node:assert/strict";
 import * as fc from "fast-check";
-import { withoutFrames as cliWithoutFrames } from "../../../cli/text/frames.ts";
 import { DEFAULT_LIMITS } from "../../../core/limits.ts";
 import { describeCauses, formatStackFrames } from "../../../core/thrown.ts";
 import { quoteIfNeeded } from "../../../features/operations/filter/fields.ts";
 import { compileFilter } from "../../../features/operations/filter/match.ts";
-import { withoutFrames } from "../../../features/operations/model/frames.ts";
 import { ParsedMessage } from "../../../features/operations/model/message.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -133,10 +131,6 @@ test("'cause' ignores the causes of a short stack trace too, and the warning sug
 
 test("the pattern ** warns that a variable may have expanded to an empty string", () => {
   assert.match(select("error:**").warnings.join(), /variable expand to an empty string/);
-});
-
-test("the CLI omits the same stack frames as the filter", () => {
-  for (const { error } of DEAD_LETTERS) assert.equal(cliWithoutFrames(error), withoutFrames(error));
 });
 
 for (const where of ["-error~timeout", "-timeout", "-error~timeout -error~timers"]) {

@@ -31,7 +31,7 @@ import {
   whyUnpublishable,
 } from "./rows.ts";
 import type { OutboxClaim, OutboxFailure, OutboxRecord } from "./store.ts";
-import type { SharedTimer } from "./shared_timer.ts";
+import type { SharedTimer } from "../internal/util/shared_timer.ts";
 
 /** The rows that a relay has _claimed_: leased, so that no other relay gets them for `leaseMs`. */
 export interface Batch extends OutboxClaim {

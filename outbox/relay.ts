@@ -43,7 +43,7 @@ import {
 import { createRelayStop, type RelayStop } from "./relay_stop.ts";
 import { refusalOf } from "../transports/kit/refusal_kinds.ts";
 import type { LeasingOutboxStore, OutboxStore } from "./store.ts";
-import { SharedTimer } from "./shared_timer.ts";
+import { SharedTimer } from "../internal/util/shared_timer.ts";
 import { type KeepWaiting, type RelayStore, timedStore } from "./timed_store.ts";
 import { Waker } from "./waker.ts";
 

@@ -8,7 +8,7 @@
 import { ConnectionError } from "../core/errors.ts";
 import { callAsPromise, firstOf } from "../internal/util/timeouts.ts";
 import type { LeasingOutboxStore, OutboxClaim } from "./store.ts";
-import type { SharedTimer } from "./shared_timer.ts";
+import type { SharedTimer } from "../internal/util/shared_timer.ts";
 
 /** The methods of a store that a relay uses. */
 export type RelayStore = Omit<LeasingOutboxStore, "save">;

@@ -15,7 +15,8 @@ import {
   type OptionCheck,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
-import { createWait, type Wait } from "./waits.ts";
+import { SharedTimer } from "../../internal/util/shared_timer.ts";
+import { sleep } from "../../internal/util/timeouts.ts";
 
 /** Options of {@linkcode idempotent} and {@linkcode withTransaction}. */
 export interface IdempotentOptions {
@@ -87,7 +88,8 @@ export interface IdempotentOptions {
 /** The options with defaults applied, plus state shared by the messages that use those options. */
 export type ResolvedIdempotentOptions = Required<Omit<IdempotentOptions, "clock" | "key">> & {
   readonly key?: IdempotentOptions["key"];
-  readonly wait: Wait;
+  /** Waits up to `ms` for a promise. Resolves to true if it settled in time, and never rejects. */
+  readonly wait: (ms: number, awaited: Promise<unknown>) => Promise<boolean>;
   /** Returns the monotonic time, or always 0 if the clock has only `sleep`. */
   readonly elapsed: () => number;
   /** The store calls in flight that record a message as handled, by message id. */
@@ -126,6 +128,8 @@ export function resolveOptions(options: IdempotentOptions): ResolvedIdempotentOp
       }
     },
   });
+  // The `clock` option requires only `sleep`. Without `elapsed`, each wait needs its own timer.
+  const timer = typeof clock.elapsed === "function" ? new SharedTimer(clock) : undefined;
   return {
     ttlMs: 0,
     leaseMs: 60_000,
@@ -133,7 +137,7 @@ export function resolveOptions(options: IdempotentOptions): ResolvedIdempotentOp
     storeTimeoutMs: 10_000,
     onDuplicate: () => {},
     onStoreError: logStoreError,
-    wait: createWait(clock),
+    wait: (ms, awaited) => timer?.settledWithin(awaited, ms) ?? sleep(clock, ms, awaited),
     elapsed: () => clock.elapsed?.() ?? 0,
     marksInFlight: new Map(),
     ...overrides,

@@ -1,7 +1,7 @@
 /**
  * Tests that concurrent messages share an idempotency store's calls, but not their failures
  * (`batches.ts`, `redis_batches.ts` and `sql_batches.ts` in `features/idempotency/`), and that they
- * share one timer (`waits.ts`).
+ * share one timer (`options.ts`).
  *
  * A _claim_ records that a message is being handled, and a _mark_ records that it is done.
  *
@@ -21,7 +21,7 @@ import {
 } from "../../../features/idempotency/mod.ts";
 import { createBatcher } from "../../../features/idempotency/batches.ts";
 import { isMessageFault } from "../../../features/idempotency/message_faults.ts";
-import { createWait } from "../../../features/idempotency/waits.ts";
+import { resolveOptions } from "../../../features/idempotency/options.ts";
 import { registerBuiltIn } from "../../../internal/sql/executor.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { clientsOfFile, tableName } from "../../fixtures/databases.ts";
@@ -265,7 +265,7 @@ test("with a clock that has only sleep(), a wait times out when that sleep resol
     slept.push(ms);
     return systemClock.sleep(0);
   };
-  const wait = createWait({ sleep } as typeof systemClock);
+  const { wait } = resolveOptions({ clock: { sleep } as typeof systemClock });
   const didSettleInTime = await wait(2_000, new Promise(() => {}));
   assert.equal(didSettleInTime, false);
   assert.deepEqual(slept, [2_000]);
@@ -273,11 +273,13 @@ test("with a clock that has only sleep(), a wait times out when that sleep resol
 
 test("fifty waits share one timer, which is aborted when the last wait finishes", async () => {
   const timerSignals: (AbortSignal | undefined)[] = [];
-  const wait = createWait({
-    ...systemClock,
-    sleep(ms, signal) {
-      timerSignals.push(signal);
-      return systemClock.sleep(ms, signal);
+  const { wait } = resolveOptions({
+    clock: {
+      ...systemClock,
+      sleep(ms, signal) {
+        timerSignals.push(signal);
+        return systemClock.sleep(ms, signal);
+      },
     },
   });
   const answer = Promise.withResolvers<void>();

@@ -1,12 +1,12 @@
 /**
- * Runs all timeouts of an outbox relay on one timer, which is cheaper than a timer for each. The
- * benchmark is `relay / bare loop` in `bench/outbox/`.
+ * Runs all timeouts of an outbox relay or an idempotency plugin on one timer, which is cheaper than
+ * a timer for each. The benchmark is `relay / bare loop` in `bench/outbox/`.
  *
  * @module
  */
 
-import type { Clock } from "../core/clock.ts";
-import { Deadlines } from "../internal/util/deadlines.ts";
+import type { Clock } from "../../core/clock.ts";
+import { Deadlines } from "./deadlines.ts";
 
 /** Puts timeouts on promises, and cancels its timer as soon as nothing is using it. */
 export class SharedTimer {

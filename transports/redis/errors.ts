@@ -16,13 +16,11 @@ export class UncertainError extends ConnectionError {}
 
 /** A request to a Sentinel failed. */
 export class SentinelError extends Error {
-  readonly sentinel: { readonly host: string; readonly port: number };
   /** The `code` of the underlying socket error, if any. */
   readonly code: unknown;
 
-  constructor(sentinel: SentinelError["sentinel"], cause: unknown) {
+  constructor(sentinel: { readonly host: string; readonly port: number }, cause: unknown) {
     super(`the Sentinel at ${sentinel.host}:${sentinel.port}: ${messageOf(cause)}`, { cause });
-    this.sentinel = sentinel;
     this.code = Object(cause).code;
   }
 }

@@ -89,7 +89,7 @@ export function serverOptions(
 }
 
 /** Fills in the default host and port. All other options are kept in the result. */
-export function addressOf(options: object, defaultPort = 6379): Address {
+function addressOf(options: object, defaultPort = 6379): Address {
   const { host, port } = options as Partial<Address>;
   return { ...options, host: host || "localhost", port: Number(port || defaultPort) };
 }

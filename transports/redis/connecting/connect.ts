@@ -59,7 +59,7 @@ export async function connect(
     await connection.close();
     if (error instanceof BabelQueueError || signal.aborted) throw error;
     throw userClient === undefined
-      ? await openError(error, options, context.clock)
+      ? openError(error, options)
       : connectionError("connect to Redis", error);
   }
 }

@@ -99,7 +99,7 @@ testOnNodes(
         overrides: {
           sentinels: [{ host: "127.0.0.1", port: sentinels.sentinels[0]!.server.port }],
         },
-        message: /does not use TLS, so remove 'clientOptions.sentinelTLS'/,
+        message: /does not use TLS, remove 'clientOptions.sentinelTLS'/,
       },
     ];
     for (const { overrides, message } of mistakes) {

@@ -181,14 +181,14 @@ test(
       ),
       assert.rejects(
         openAndClose({ url: `rediss://127.0.0.1:${broker().port}` }),
-        /not use TLS, so use redis:/,
+        /not use TLS, use redis:/,
       ),
     ]);
   },
   { ignore },
 );
 
-test("if a peer only closes the connection, the error does not advise turning TLS off", async () => {
+test("if a peer only closes the connection, the error first advises a check of the address", async () => {
   const server = createServer((socket) => socket.destroy());
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
   const url = `rediss://127.0.0.1:${(server.address() as AddressInfo).port}`;
@@ -196,8 +196,11 @@ test("if a peer only closes the connection, the error does not advise turning TL
     for (const options of [{ url }, { cluster: [url] }]) {
       await assert.rejects(openAndClose(options), ({ message }: Error) => {
         const failure = `with ${JSON.stringify(options)}, the error is: ${message}`;
-        assert.match(message, /check the host and port/, failure);
-        assert.ok(!message.includes("redis://"), failure);
+        assert.match(
+          message,
+          /; check the host and port.*Only if this port does not use TLS/,
+          failure,
+        );
         return true;
       });
     }

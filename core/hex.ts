@@ -10,11 +10,8 @@
  * @internal
  */
 export function toHex(bytes: Uint8Array | ArrayBuffer): string {
-  const array: Uint8Array & { toHex?(): string } = new Uint8Array(bytes);
-  if (array.toHex !== undefined) return array.toHex();
-  let hex = "";
-  for (const byte of array) hex += byte.toString(16).padStart(2, "0");
-  return hex;
+  // The definitions of TypeScript 5 do not include this standard method.
+  return (new Uint8Array(bytes) as unknown as { toHex(): string }).toHex();
 }
 
 /**

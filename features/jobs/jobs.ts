@@ -37,6 +37,7 @@ import { PartBuilder } from "./new_parts.ts";
 import { hasLockedResult, Opener } from "./opening.ts";
 import { checkJobOptions, checkOutbox } from "./option_checks.ts";
 import { writeRow } from "./outbox_rows.ts";
+import { failedPartIn } from "./part_check.ts";
 import { PlainHandlerCheck } from "./plain_handlers.ts";
 import { JobPublisher } from "./publishing.ts";
 import { isUsableId, MAX_ID_LENGTH, type Retention, statusOf } from "./record_format.ts";
@@ -502,13 +503,24 @@ export class Jobs {
       }
       if (state === "failed") {
         const reason = error?.message ?? "its error has been erased";
-        throw new BabelQueueError("job_failed", `${errorPrefix}: it failed: ${reason}`, {
-          cause: error,
-        });
+        const message = `${errorPrefix}: it failed: ${reason}${await this.#quotePart(reason)}`;
+        throw new BabelQueueError("job_failed", message, { cause: error });
       }
     }
     // `watch` returns without a final status only if the signal has aborted.
     throw options.signal!.reason;
+  }
+
+  /** Returns a sentence with the error of the part that failed its parent, or "" if there is none. */
+  async #quotePart(parentError: string): Promise<string> {
+    const partId = failedPartIn(parentError);
+    if (partId === undefined) return "";
+    const { records } = await this.#loadServices();
+    // An outage of the store must not hide that the job has failed.
+    const part = await records.read(partId).then(({ record }) => record, () => undefined);
+    return part?.state === "failed" && part.error
+      ? `. The part's error: ${part.error.message}`
+      : "";
   }
 
   /**

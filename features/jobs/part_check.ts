@@ -3,7 +3,7 @@
  * done. The check comes just before the handler, because an operator may retry a part at any time.
  *
  * Its errors name a part, but never quote the part's error. That text may be about a customer, and
- * erasing the part would not remove the copy.
+ * erasing the part would not remove the copy. `Jobs.result` reads it from the part's record instead.
  *
  * @module
  */
@@ -50,10 +50,12 @@ export function assertPartsAreDone(
   const cure = obstacles.every(({ record }) => record && record.state !== "cancelled")
     ? "Retry the job, which also retries its failed parts"
     : "Publish the job again";
-  throw new NonRetriableError(
-    `Cannot run job '${ctx.messageId}': ${reason}${others}. ${cure}, or give its handler the ` +
-      "option 'allowFailedParts'",
-  );
+  throw new NonRetriableError(`Cannot run job '${ctx.messageId}': ${reason}${others}. ${cure}`);
+}
+
+/** Returns the id of the failed part that an error of `assertPartsAreDone` names. */
+export function failedPartIn(errorMessage: string): string | undefined {
+  return /^Cannot run job '.*': its part '([^']+)' has failed/.exec(errorMessage)?.[1];
 }
 
 /** Returns the error for a parent's message whose job has no list of parts in this companion. */

@@ -85,7 +85,7 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly resultError?: string | undefined;
   /** For a done part: true if `idempotent` or `withTransaction` skipped its handler. */
   readonly wasSkipped?: true | undefined;
-  /** For a failed job: from this time on, its id counts as unused. See `holdsId`. */
+  /** From this time on, a failed job's id counts as unused. Ignored in any other state. */
   readonly freesIdAtMs?: number | undefined;
   /** For a retrying job: when its backoff ends. Jitter can bring the next attempt forward. */
   readonly retryAtMs?: number | undefined;

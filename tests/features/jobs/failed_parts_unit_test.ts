@@ -48,6 +48,21 @@ for (
       assert.doesNotMatch(JSON.stringify([status, deadLetters]), /smudged/);
     }));
 
+  test(`result() quotes the error of a failed ${source} part until that part is erased`, () =>
+    withJobs({}, async (fixture) => {
+      const { jobs } = fixture;
+      handleDocuments(jobs).smudgedPage = 2;
+      const id = await publish(fixture);
+      await work(fixture);
+      await assert.rejects(jobs.result(id), {
+        code: "job_failed",
+        message: /has failed\. Retry the job, [\w ]+\. The part's error: smudged$/,
+      });
+
+      await jobs.erase((await jobs.parts(id))[1]!.id);
+      await assert.rejects(jobs.result(id), { code: "job_failed", message: /failed parts$/ });
+    }));
+
   test(`a cancelled ${source} part fails its parent`, () =>
     withJobs({}, async (fixture) => {
       const { jobs } = fixture;

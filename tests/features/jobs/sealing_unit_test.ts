@@ -543,3 +543,17 @@ testMarked("erase() removes the ciphertexts", async (fixture) => {
   await fixture.jobs.erase(id);
   assert.doesNotMatch(await storedText(fixture), /sealed|resultError/);
 });
+
+testMarked("a clear parent's result() quotes a marked part's error redacted", async (fixture) => {
+  const { jobs } = fixture;
+  const parent = "urn:babel:mailings:finish";
+  jobs.handle(JOB, () => {
+    throw new NonRetriableError(`no mailbox for ${EMAIL}`);
+  });
+  jobs.handle(parent, () => {});
+  const id = await jobs.publish(parent, {}, { after: [{ message: JOB, data: MARKED }] });
+  await work(fixture);
+
+  await assert.rejects(jobs.result(id), { message: /The part's error: no mailbox for [^@]+$/ });
+  assert.doesNotMatch(await storedText(fixture), /ada@/);
+});

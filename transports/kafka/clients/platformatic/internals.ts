@@ -20,7 +20,7 @@ import type {
   ReadRecords,
   TopicPartition,
 } from "../../client.ts";
-import { isRefusedCode, NoLeaderError } from "../../errors.ts";
+import { isRefusedCode } from "../../errors.ts";
 import { type GroupMember, NO_SUCH_GROUP } from "../../groups/members.ts";
 import { LAST_COMMIT_VERSION_WITH_RETENTION } from "../../groups/offset_retention.ts";
 import { keyOf } from "../../records/partitions.ts";
@@ -487,39 +487,21 @@ function findErrorCode(
 /**
  * Makes a producer's writes follow partitions to their new leaders.
  *
- * The library retries a whole request at the leader of its first partition. That never succeeds if
- * the partitions have moved to different nodes, as in a rolling restart. So when a node stores only
- * some partitions because it no longer leads the rest, the rest are sent on to the next leader.
- * They keep their sequence numbers, so that the broker still drops duplicates.
+ * The library clears its cached leaders only once per write, and may reload stale ones from a
+ * lagging node. So clear them after every attempt that failed only because leaders have moved.
  */
 export function followLeaders(module: PlatformaticModule, producer: Producer): void {
-  wrapRequest(module, producer, "Produce", (api) =>
-    function write(connection, ...args): void {
-      const callback = args.pop() as Callback;
-      const [acks, timeout, messages, options] = args as [
-        unknown,
-        unknown,
-        TopicPartition[],
-        unknown,
-      ];
-      api(connection, ...args, (error: ProduceError | null, response: unknown) => {
-        if (!error) return callback(error, response);
-        const unstored = messages.filter((message) => findErrorCode(error, message) !== NO_ERROR);
-        const hasMoved = unstored.length > 0 &&
-          unstored.every((message) => findErrorCode(error, message) === NOT_LEADER);
-        // The library clears its cached leaders only once per write, and may reload stale ones.
-        // So clear them after every attempt that failed only because leaders have moved.
-        if (hasMoved) producer.clearMetadata();
-        if (!hasMoved || unstored.length === messages.length) return callback(error, response);
-        // If forwarding succeeds, report the first response: unlike the second, it lists every
-        // partition, which `writtenPartitions` needs.
-        const onForwarded: Callback = (failure) =>
-          failure ? callback(failure) : callback(null, error.response);
-        connectToLeader(producer, unstored[0]!)
-          .then((leader) => write(leader, acks, timeout, unstored, options, onForwarded))
-          .catch(() => callback(error, response));
-      });
+  wrapRequest(module, producer, "Produce", (api) => (connection, ...args) => {
+    const callback = args.pop() as Callback;
+    const [_acks, _timeout, messages] = args as [unknown, unknown, readonly TopicPartition[]];
+    api(connection, ...args, (error: ProduceError | null, response: unknown) => {
+      const codes = error ? messages.map((message) => findErrorCode(error, message)) : [];
+      const hasMoved = codes.includes(NOT_LEADER) &&
+        codes.every((code) => code === NOT_LEADER || code === NO_ERROR);
+      if (hasMoved) producer.clearMetadata();
+      callback(error, response);
     });
+  });
 }
 
 /**
@@ -547,20 +529,6 @@ export function failAtDeletedTopics(module: PlatformaticModule, producer: object
       callback(new module.MultipleErrors("the topic was deleted", faults, { canRetry: false }));
     });
   });
-}
-
-async function connectToLeader(
-  producer: Producer,
-  { topic, partition }: TopicPartition,
-): Promise<Connection> {
-  const { topics, brokers } = await producer.metadata({
-    topics: [topic],
-    forceUpdate: true,
-    retries: 0,
-  });
-  const leader = brokers.get(topics.get(topic)!.partitions[partition]!.leader);
-  if (leader === undefined) throw new NoLeaderError("write to", { topic, partition }, true);
-  return await producer.connections.get(leader);
 }
 
 /** Returns the partitions that a partly failed write did store, as `keyOf` keys. */

@@ -14,7 +14,7 @@ import type { Column, Output, Part } from "../terminal/output.ts";
 import type { Session } from "../setup/session.ts";
 import { isAgeUnknown, isCountComplete } from "../text/counts.ts";
 import { oneLineError } from "../text/one_line.ts";
-import { due, duration, moment, number, runTime } from "../text/words.ts";
+import { due, duration, moment, number, runTime, WAITING_PARENT } from "../text/words.ts";
 import { formatStatus, printKeys } from "./workers.ts";
 import { warnOfUnreadableTimers } from "../steps/unreadable_timers.ts";
 
@@ -64,13 +64,14 @@ const TIMER_COLUMNS: readonly Column<Row>[] = [
     cell: ({ timers }) => timers === null ? UNKNOWN : number(timers),
     right: true,
   },
-  {
-    title: "NEXT DUE",
-    cell: ({ timers, nextDueAtMs }) =>
-      timers === null ? UNKNOWN : timers && nextDueAtMs === undefined ? "parked" : due(nextDueAtMs),
-    right: true,
-  },
+  { title: "NEXT DUE", cell: nextDueCell, right: true },
 ];
+
+function nextDueCell({ timers, nextDueAtMs, isParentNext }: Row): Part {
+  if (timers === null) return UNKNOWN;
+  if (isParentNext) return "after its parts";
+  return timers && nextDueAtMs === undefined ? "parked" : due(nextDueAtMs);
+}
 
 const URN_COLUMNS: readonly Column<UrnWork>[] = [
   { title: "URN", cell: ({ urn }) => urn },
@@ -90,6 +91,7 @@ export function columnsFor(results: readonly Row[]): Column<Row>[] {
 export function printDetails(out: Output, results: readonly Row[], areNamed: boolean): void {
   for (const row of results) {
     printCures(out, row, areNamed);
+    if (row.isParentNext) out.line(`${row.queue}: the next timer is ${WAITING_PARENT}.`);
     if (isExplained(row)) printKeys(out, row);
   }
   if (areNamed) results.forEach((row) => printUrns(out, row));

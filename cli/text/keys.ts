@@ -12,8 +12,8 @@ export type BusyKey = NonNullable<QueueWork["keys"]>[number];
 
 /** Says what the figures of a list of keys cover. */
 export const KEYS_NOTE: string =
-  "As each worker last reported. Waiting counts the messages that workers hold, which are in " +
-  "flight. A key may have more among the ready ones.";
+  "As each worker last reported. Waiting counts the messages that workers hold, and those at the " +
+  "front of a fair queue's backlog. A key may have more.";
 
 /** Formats a key's cap, such as `2 across all workers`. */
 export function capText({ cap, isShared }: BusyKey): string {

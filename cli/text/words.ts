@@ -83,6 +83,9 @@ export function limitText({ state, paused, stalled, waits }: FoundWorker): strin
   return waits?.behind && LIMIT_TEXTS.priority;
 }
 
+/** Describes a timer whose due time is only the deadline for a job's parts. */
+export const WAITING_PARENT = "a parent job that waits for its parts";
+
 /** Counts worker processes. The list has an entry for each queue that a process consumes. */
 export function countedWorkers(workers: readonly FoundWorker[]): string {
   return counted(new Set(workers.map(({ id }) => id)).size, "worker");

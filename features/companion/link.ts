@@ -41,6 +41,7 @@ import { DeploymentChecks } from "./store/environment.ts";
 import { Durations } from "./fair/durations.ts";
 import { Intake } from "./fair/intake.ts";
 import type { Line } from "./fair/line.ts";
+import { LineCounter } from "./fair/line_counter.ts";
 import { Lines } from "./fair/lines.ts";
 import { isLineCursor, lineAgeMsOf, linePages } from "./fair/line_reader.ts";
 import { LateSchedules } from "./ticks/late_schedules.ts";
@@ -255,12 +256,15 @@ export class Link implements CompanionLink {
     if (orUndefined(() => this.names.of(queue)) === undefined) return;
     const runs = new RecentRuns(worker.client);
     const isFair = worker.options.flow.byKey?.fair === true;
+    const line = this.#lines.join(queue, isFair);
+    const hasCap = worker.options.flow.byKey?.perKey !== undefined;
+    const lineCounter = isFair && hasCap ? new LineCounter(this, line, worker) : undefined;
     this.#workers.set(queue, {
       worker,
       runs,
       durations: isFair ? new Durations() : undefined,
-      line: this.#lines.join(queue, isFair),
-      firstReport: this.#presence.join(worker, runs).then(() => this.calls.refusal),
+      line,
+      firstReport: this.#presence.join(worker, runs, lineCounter).then(() => this.calls.refusal),
     });
     this.releaser.start();
   }

@@ -129,6 +129,11 @@ export function groupPerKeyOf({ flow, order }: ResolvedQueue): number | undefine
   return order && perKey < (flow.shared?.perKey ?? Infinity) ? perKey : undefined;
 }
 
+/** Returns the name under which the queues in `priority` count their unnamed limits. */
+export function groupNameOf(queues: readonly string[]): string {
+  return queues.toSorted().join("+");
+}
+
 function resolveOrder(priority: Priority, flow: Flow): QueueOrder {
   const queues = queueNamesOf(priority);
   for (const queue of queues) plainName("priority", queue);
@@ -137,10 +142,9 @@ function resolveOrder(priority: Priority, flow: Flow): QueueOrder {
   }
   const weights = Array.isArray(priority) ? undefined : Object.values(priority) as number[];
   weights?.forEach((weight, index) => integer(1)(`priority.${queues[index]}`, weight));
-  const groupName = queues.toSorted().join("+");
   const named = <Limit extends { readonly name?: string }>(limit: Limit): Limit => ({
     ...limit,
-    name: limit.name ?? groupName,
+    name: limit.name ?? groupNameOf(queues),
   });
   const shared = flow.shared && named(flow.shared);
   return { queues, weights, flow: { ...flow, shared, rateLimits: flow.rateLimits.map(named) } };

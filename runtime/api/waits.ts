@@ -16,6 +16,8 @@ export interface KeyLoad {
   readonly running: number;
   /** The number of messages that have been received, and have not started. */
   readonly waiting: number;
+  /** The key's count in `LineCounts`, if that is above its cap. */
+  readonly inLine?: number;
   /** The key's cap. */
   readonly cap: number;
   /** True if the cap counts in all workers together, instead of in each. */
@@ -25,11 +27,21 @@ export interface KeyLoad {
 }
 
 /**
+ * The number of each key's entries at the head of a fair queue's _line_, its backlog in the
+ * companion. Entries without a key count under `undefined`.
+ *
+ * @internal
+ */
+export type LineCounts = ReadonlyMap<string | undefined, number>;
+
+/**
  * A rate limit that has no room for the next message.
  *
  * @internal
  */
 export interface ReachedLimit {
+  /** The limit's `name`, if the user has given it one. */
+  readonly name?: string | undefined;
   /** The limit's `max`. */
   readonly max: number;
   /** The limit's `perMs`. */
@@ -56,6 +68,8 @@ export interface Waits {
   readonly held: number;
   /** The keys with the most messages, if keys have a cap. */
   readonly keys?: readonly KeyLoad[];
+  /** The rest of `LineCounts`, which no `inLine` includes. Present only if a key has `inLine`. */
+  readonly othersInLine?: number;
   /** The text of the warning `keyBacklog`, for as long as its cause lasts. */
   readonly keyBacklog?: { readonly reason: string; readonly cure: string };
   /** The value of `shared.max`, while that cap is full. */

@@ -23,7 +23,7 @@ import type {
   Transport,
 } from "../../transports/kit/transport.ts";
 import type { BabelQueueEvent } from "../api/events.ts";
-import type { Waits } from "../api/waits.ts";
+import type { LineCounts, Waits } from "../api/waits.ts";
 import type { SharedCaps } from "../api/flow_options.ts";
 import type { QueueHealth } from "../api/health.ts";
 import type { ClientInternals } from "../api/internals.ts";
@@ -65,7 +65,7 @@ export interface CompanionWorker {
   readonly lookAhead: number;
   health(): QueueHealth;
   /** Returns the configured limits that hold back the worker's messages, if any. */
-  waits(): Waits | undefined;
+  waits(lineCounts: LineCounts | undefined): Waits | undefined;
   deliveries(): Iterable<ActiveDelivery>;
   /**
    * Returns the concurrency key that a delivery would have. The whole result is undefined if the

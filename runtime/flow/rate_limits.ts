@@ -167,11 +167,19 @@ export class RateLimits {
     return this.#allCounters.flatMap((counter) => counterNameFor(counter, active) ?? []);
   }
 
-  /** Returns how many messages may start now, and if none may, the time until that can change. */
-  allowance(): Pick<RateLimitGrant, "left" | "waitMs"> {
+  /**
+   * Returns how many messages may start now, and if none may, the time until that can change.
+   *
+   * @param onUsedUp Called with each limit that admits no start.
+   */
+  allowance(onUsedUp?: (limit: RateLimitOptions) => void): Pick<RateLimitGrant, "left" | "waitMs"> {
     let left = Infinity;
     let waitMs = 0;
-    const restrictTo = (grant: Pick<RateLimitGrant, "left" | "waitMs">): void => {
+    const restrictTo = (
+      grant: Pick<RateLimitGrant, "left" | "waitMs">,
+      limit?: RateLimitOptions,
+    ): void => {
+      if (limit && grant.left <= 0) onUsedUp?.(limit);
       left = Math.min(left, grant.left);
       waitMs = Math.max(waitMs, grant.waitMs);
     };
@@ -183,7 +191,7 @@ export class RateLimits {
         this.#watchedReservations.add(undecided);
         void undecided.then(this.#env.changed);
       }
-      restrictTo(turns?.allowance(left) ?? { left, waitMs: undecided ? Infinity : waitMs });
+      restrictTo(turns?.allowance(left) ?? { left, waitMs: undecided ? Infinity : waitMs }, limit);
     }
     for (const { limit, name, store, turns } of this.#sharedCounters) {
       // The next message's key is unknown, so a keyed limit only matters if its store is failing or
@@ -192,7 +200,7 @@ export class RateLimits {
       if (store.failure || grant.waitMs === Infinity) restrictTo(grant);
       else if (!limit.key) {
         const left = grant.left + (store.spares?.count ?? 0);
-        restrictTo(turns?.allowance(left) ?? { left, waitMs: left > 0 ? 0 : grant.waitMs });
+        restrictTo(turns?.allowance(left) ?? { left, waitMs: left > 0 ? 0 : grant.waitMs }, limit);
       }
     }
     if (this.waitsForShare) restrictTo({ left: 0, waitMs: this.#shares!.waitMs });

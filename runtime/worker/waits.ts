@@ -5,8 +5,9 @@
  * @module
  */
 
-import type { RateLimitOptions } from "../api/flow_options.ts";
-import type { KeyLoad, ReachedLimit, Waits } from "../api/waits.ts";
+import type { Flow, RateLimitOptions } from "../api/flow_options.ts";
+import { groupNameOf, isYieldLimit } from "../api/queue_options.ts";
+import type { KeyLoad, LineCounts, ReachedLimit, Waits } from "../api/waits.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { counterNameOf } from "../flow/counters.ts";
 import type { WorkerParts } from "./worker_parts.ts";
@@ -20,17 +21,22 @@ const REFUSED_KEY_MS = 60_000;
 export function describeWaits(
   parts: WorkerParts,
   keyBacklog: Waits["keyBacklog"],
+  lineCounts: LineCounts = new Map(),
 ): Waits | undefined {
   const { env, manager: { backlog } } = parts;
-  const keys = keyLoads(parts)
-    .sort((a, b) => b.waiting - a.waiting || b.running - a.running)
+  const allWaitingOf = ({ waiting, inLine = 0 }: KeyLoad): number => waiting + inLine;
+  const keys = keyLoads(parts, lineCounts)
+    .sort((a, b) => allWaitingOf(b) - allWaitingOf(a) || b.running - a.running)
     .slice(0, MAX_LISTED_KEYS);
+  const listedInLine = keys.reduce((sum, { inLine = 0 }) => sum + inLine, 0);
+  const allInLine = lineCounts.values().reduce((sum, count) => sum + count, 0);
   const rateLimits = reachedLimits(parts);
   const behind = queuesAhead(parts);
   const fullCap = backlog.permits?.isTotalFull && backlog.permits.counts.waiting > 0 &&
     env.flow.shared?.max;
   const waits = {
     ...(keys.length > 0 && { keys }),
+    ...(listedInLine > 0 && { othersInLine: allInLine - listedInLine }),
     ...(keyBacklog && { keyBacklog }),
     ...(fullCap && { fullCap }),
     ...(rateLimits.length > 0 && { rateLimits }),
@@ -59,16 +65,21 @@ function isAtCap(deliveries: readonly ActiveDelivery[], cap: number): boolean {
     deliveries.filter(({ isAtWork }) => isAtWork).length >= cap;
 }
 
-function keyLoads({ env: { flow }, manager }: WorkerParts): KeyLoad[] {
+function keyLoads({ env: { flow }, manager }: WorkerParts, lineCounts: LineCounts): KeyLoad[] {
   const sharedCap = flow.shared?.perKey;
   const localCap = flow.byKey?.perKey ?? sharedCap;
   if (localCap === undefined) return [];
-  return [...groupByKey(manager.deliveries())].map(([key, deliveries]) => {
+  const deliveriesByKey = groupByKey(manager.deliveries());
+  const keys = new Set([...deliveriesByKey.keys(), ...lineCounts.keys()]);
+  return [...keys].filter((key) => key !== undefined).map((key) => {
+    const deliveries = deliveriesByKey.get(key) ?? [];
     const running = deliveries.filter(({ isAtWork }) => isAtWork).length;
     const waiting = deliveries.filter(({ isInBacklog }) => isInBacklog).length;
     const isShared = sharedCap !== undefined && !(localCap < sharedCap && running >= localCap);
     const cap = isShared ? sharedCap : localCap;
-    return { key, running, waiting, cap, isShared, isAtCap: isAtCap(deliveries, cap) };
+    const load = { key, running, waiting, cap, isShared, isAtCap: isAtCap(deliveries, cap) };
+    const inLine = lineCounts.get(key) ?? 0;
+    return inLine > cap ? { ...load, inLine } : load;
   }).filter(mayExplainWait);
 }
 
@@ -76,30 +87,50 @@ function keyLoads({ env: { flow }, manager }: WorkerParts): KeyLoad[] {
  * A key may be personal data, so it is reported only if it may explain a wait. Under a shared cap or
  * `fair`, the messages that wait for a running handler may be outside this worker.
  */
-function mayExplainWait({ running, waiting, cap, isShared }: KeyLoad): boolean {
-  return waiting > 0 || (isShared ? running > 0 : cap > 1 && running >= cap);
+function mayExplainWait({ running, waiting, inLine = 0, cap, isShared }: KeyLoad): boolean {
+  return waiting + inLine > 0 || (isShared ? running > 0 : cap > 1 && running >= cap);
 }
 
-function reachedLimits({ env, manager }: WorkerParts): ReachedLimit[] {
-  const { rateLimits } = env.flow;
-  if (rateLimits.length === 0) return [];
+function reachedLimits({ env, manager, gate: { limits } }: WorkerParts): ReachedLimit[] {
+  if (limits === undefined) return [];
   const { lastRefusal, size: waitingCount } = manager.backlog.limitWaits;
   const nowMs = env.clock.elapsed();
+  const usedUp: RateLimitOptions[] = [];
   if (lastRefusal && (waitingCount > 0 || nowMs < lastRefusal.untilMs)) {
     const { refusal: { limit, name, cost }, atMs } = lastRefusal;
     const key = limit.key && nowMs - atMs < REFUSED_KEY_MS
       ? name.slice(`${counterNameOf(limit, env.queue)}/`.length)
       : undefined;
-    return [{ ...describeLimit(limit), cost, key }];
+    if (!isYieldLimit(limit)) return [{ ...describeLimit(limit, env.flow), cost, key }];
+    usedUp.push(limit);
+  } else if (manager.load().obstacle === "rateLimit") {
+    // A worker receives nothing while a limit without a key is used up, so nothing is refused.
+    limits.allowance((limit) => usedUp.push(limit));
   }
-  // A worker receives nothing while a limit without a key is used up, so nothing is refused.
-  if (manager.load().obstacle !== "rateLimit") return [];
-  return rateLimits.filter(({ key }) => !key).map(describeLimit);
+  const ownLimits = usedUp.filter((limit) => !isYieldLimit(limit));
+  // A queue that yields to another in `priority` cannot tell which shared limit that queue lacks.
+  const onlyYields = ownLimits.length === 0 && (usedUp.length > 0 || limits.waitsForShare);
+  return (onlyYields ? limits.options.filter(isSharedByAllKeys) : ownLimits)
+    .map((limit) => describeLimit(limit, env.flow));
 }
 
-function describeLimit({ max, perMs, cost, key, shared, store }: RateLimitOptions): ReachedLimit {
-  const isShared = shared === true || store !== undefined;
-  return { max, perMs, hasCost: cost !== undefined, hasKey: key !== undefined, isShared };
+function isSharedByAllKeys(limit: RateLimitOptions): boolean {
+  return !limit.key && Boolean(limit.shared || limit.store) && !isYieldLimit(limit);
+}
+
+function describeLimit(
+  { name, max, perMs, cost, key, shared, store }: RateLimitOptions,
+  { strictOrder, weights }: Flow,
+): ReachedLimit {
+  const groupName = groupNameOf(strictOrder ?? [...weights?.keys() ?? []]);
+  return {
+    ...(name !== undefined && name !== groupName && { name }),
+    max,
+    perMs,
+    hasCost: cost !== undefined,
+    hasKey: key !== undefined,
+    isShared: shared === true || store !== undefined,
+  };
 }
 
 function queuesAhead({ env: { flow: { strictOrder }, queue }, seat }: WorkerParts): string[] {

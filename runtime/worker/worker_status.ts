@@ -7,7 +7,7 @@
 
 import type { StallReason } from "../api/events.ts";
 import type { QueueHealth } from "../api/health.ts";
-import type { Waits } from "../api/waits.ts";
+import type { LineCounts, Waits } from "../api/waits.ts";
 import { IdleSlotWatch } from "./idle_slot_watch.ts";
 import { StallWatch } from "./stall_watch.ts";
 import { countQueuedForPermits, describeWaits } from "./waits.ts";
@@ -105,8 +105,8 @@ export class WorkerStatus {
   }
 
   /** Returns the configured limits that hold back the worker's messages. */
-  waits(): Waits | undefined {
-    return describeWaits(this.#parts, this.#idleSlotWatch.keyBacklog);
+  waits(lineCounts: LineCounts | undefined): Waits | undefined {
+    return describeWaits(this.#parts, this.#idleSlotWatch.keyBacklog, lineCounts);
   }
 
   #healthState(state: WorkerState): QueueHealth["state"] {

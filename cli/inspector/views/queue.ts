@@ -24,6 +24,7 @@ import { withCompanionHint } from "../../text/companion_hint.ts";
 import { unlistedText } from "../../text/counts.ts";
 import { withExactNumbers } from "../../text/exact_numbers.ts";
 import { redact } from "../../text/secrets.ts";
+import { WAITING_PARENT } from "../../text/words.ts";
 import { mayHideDeadLetters } from "../limited_client.ts";
 import type { MessageLocation, Site } from "../site.ts";
 import { activity, statusList } from "./activity.ts";
@@ -131,6 +132,8 @@ function timerNotice(site: Site, row: TimedQueueStats): Html | undefined {
   if (!timers) return undefined;
   const nextDueClause = nextDueAtMs === undefined
     ? "every timer is parked (set aside) because it could not be published"
+    : row.isParentNext
+    ? `the next is ${WAITING_PARENT}`
     : html`the next is due ${due(nextDueAtMs, site.now())}`;
   return html`
     <p class="notice">

@@ -20,7 +20,7 @@ import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts"
 import type { Delivery } from "../../../transports/kit/transport.ts";
 import type { Names } from "../store/names.ts";
 import type { Releaser } from "../timers/releaser.ts";
-import type { StoredTimer } from "../store/store.ts";
+import type { CompanionStore, StoredTimer } from "../store/store.ts";
 import { isUncertain, type StoreCalls } from "../store/store_calls.ts";
 import { copyOfDelivery } from "../timers/timer.ts";
 import type { TimerWriter } from "../timers/timer_writer.ts";
@@ -37,6 +37,9 @@ export const CLAIMED_OFFSET = 1e13;
 /** The maximum messages and bytes of one move or release. A crash can duplicate a whole batch. */
 export const MAX_BATCH_SIZE = 250;
 export const MAX_BATCH_BYTES = 4_194_304;
+
+/** The most that `listHead` reads. */
+const HEAD_RANGE = { max: 500, maxBytes: 262_144 } as const;
 
 /** How long a claim reserves its entries. */
 export const LEASE_MS = 15_000;
@@ -287,16 +290,24 @@ export class Line {
     ]);
   }
 
+  /** Reads the line's first entries, in one call. */
+  listHead(): Promise<readonly StoredTimer[]> {
+    return this.#list(HEAD_RANGE);
+  }
+
+  #list(range: Parameters<CompanionStore["list"]>[1]): Promise<readonly StoredTimer[]> {
+    return this.#parts.calls.call(
+      "read a fair queue",
+      (store, signal) => store.list(this.name, range, signal),
+    );
+  }
+
   /** Reads the first entries of the shelf `from` and of the shelves after it. */
   async listShelved(
     from: number,
     size: { readonly max: number; readonly maxBytes: number },
   ): Promise<StoredTimer[]> {
-    const range = { ...size, after: { dueAtMs: from, id: "" } };
-    const entries = await this.#parts.calls.call(
-      "read a fair queue",
-      (store, signal) => store.list(this.name, range, signal),
-    );
+    const entries = await this.#list({ ...size, after: { dueAtMs: from, id: "" } });
     const shelved = entries.filter(({ dueAtMs }) => dueAtMs < CLAIMED_OFFSET);
     if (from === FIRST_SHELF && shelved.length === 0) this.hasOnlyShelved = false;
     return shelved;
@@ -327,18 +338,14 @@ export class Line {
    * another worker claimed in the same millisecond and is still publishing.
    */
   async recover(): Promise<void> {
-    const { calls, host } = this.#parts;
     await this.remove([]);
     const range = {
       max: MAX_BATCH_SIZE,
       maxBytes: MAX_BATCH_BYTES,
       after: { dueAtMs: CLAIMED_OFFSET, id: "" },
     };
-    const expiredUpTo = CLAIMED_OFFSET + host.clock.now();
-    const claimed = await calls.call(
-      "read a fair queue",
-      (store, signal) => store.list(this.name, range, signal),
-    );
+    const expiredUpTo = CLAIMED_OFFSET + this.#parts.host.clock.now();
+    const claimed = await this.#list(range);
     const abandonedEntries = claimed.filter(({ dueAtMs }) =>
       dueAtMs <= expiredUpTo || dueAtMs === this.#lostClaimDueAtMs
     );

@@ -77,10 +77,7 @@ export class Picker {
     this.#line = line;
     this.#demand = demand;
     this.#worker = worker;
-    const keyOf = ({ data }: StoredTimer): Key => {
-      const message = orUndefined(() => decodeTimer(data).message);
-      return message && this.#keyOf(message);
-    };
+    const keyOf = (entry: StoredTimer): Key => keyOfEntry(entry, worker);
     this.#shelves = new Shelves({ line, demand, turns: this.turns, clock, keyOf });
   }
 
@@ -133,7 +130,7 @@ export class Picker {
       if (message === undefined) {
         unreadable.push(entry);
       } else {
-        const key = filtersReleases ? this.#keyOf(message) : undefined;
+        const key = filtersReleases ? keyOfMessage(message, this.#worker) : undefined;
         decoded.push({ entry, message, key });
       }
     }
@@ -244,8 +241,15 @@ export class Picker {
     }
     return { toRelease, skipped, placed, spare };
   }
+}
 
-  #keyOf({ body, headers = NO_HEADERS, key = null }: Timer["message"]): Key {
-    return this.#worker.keyOf({ queue: this.#line.queue, body, headers, key, counting: {} })?.key;
-  }
+/** Returns an entry's key, or undefined if it has none or cannot be decoded. */
+export function keyOfEntry({ data }: StoredTimer, worker: CompanionWorker): Key {
+  const message = orUndefined(() => decodeTimer(data).message);
+  return message && keyOfMessage(message, worker);
+}
+
+function keyOfMessage(message: Timer["message"], worker: CompanionWorker): Key {
+  const { body, headers = NO_HEADERS, key = null } = message;
+  return worker.keyOf({ queue: worker.options.queue, body, headers, key, counting: {} })?.key;
 }

@@ -15,7 +15,7 @@ import { uuid } from "../../../core/uuid.ts";
 import { sleep } from "../../../internal/util/timeouts.ts";
 import { outsideTrace } from "../../../internal/util/trace_context.ts";
 import type { CompanionHost, CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
-import type { Waits } from "../../../runtime/api/waits.ts";
+import type { LineCounts, Waits } from "../../../runtime/api/waits.ts";
 import { hashOf } from "../store/hash.ts";
 import type { Names } from "../store/names.ts";
 import type { RecentRuns } from "./recent_runs.ts";
@@ -38,6 +38,8 @@ type QueueMinuteCount = WorkerReport["counts"][number];
 interface WorkerEntry {
   readonly fullName: string;
   readonly runs: RecentRuns;
+  /** Only a fair worker whose keys have a cap has one. */
+  readonly lineCounter: { poll(): LineCounts | undefined } | undefined;
   handled: number;
   failed: number;
   /** When a report last found the worker blocked by a rate limit, by `Clock.elapsed`. */
@@ -71,10 +73,15 @@ export class Presence {
   }
 
   /** Adds a worker. Resolves once any pause has been applied to it, or the store has failed. */
-  join(worker: CompanionWorker, runs: RecentRuns): Promise<void> {
+  join(
+    worker: CompanionWorker,
+    runs: RecentRuns,
+    lineCounter: WorkerEntry["lineCounter"],
+  ): Promise<void> {
     this.#workers.set(worker, {
       fullName: this.#names.of(worker.options.queue),
       runs,
+      lineCounter,
       handled: 0,
       failed: 0,
       limitedAtMs: -Infinity,
@@ -198,7 +205,7 @@ export class Presence {
     if (rateLimits.length > 0 && worker.isLimited()) entry.limitedAtMs = clock.elapsed();
     // `"retryAfter"` is the pause that follows an HTTP 429.
     const pauseLeftMs = paused === "retryAfter" && worker.pauseLeftMs?.();
-    const waits = worker.waits();
+    const waits = worker.waits(entry.lineCounter?.poll());
     const group = transport.forCompanion?.copyFor?.(queue);
     const allRunning = [...worker.deliveries()].filter(({ isAtWork }) => isAtWork);
     const longestRunning = allRunning.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(

@@ -29,6 +29,12 @@ const MAX_COUNTED_TIMERS = 1_000;
 export interface TimedQueueStats extends QueueStats {
   /** When the next timer is due, in Unix milliseconds. Absent if none, or if all are parked. */
   readonly nextDueAtMs?: number;
+  /**
+   * True if that timer is a parent job that waits for its parts, so `nextDueAtMs` is its deadline.
+   *
+   * @internal
+   */
+  readonly isParentNext?: true;
   /** Why the companion could not be read, if it could not. */
   readonly timersError?: Error;
 }

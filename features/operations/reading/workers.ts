@@ -153,15 +153,18 @@ export function busiestKeys(live: readonly FoundWorker[]): KeyLoad[] {
 
 /** Adds up what several workers report about one key. */
 function totalLoadOf(loads: readonly KeyLoad[]): KeyLoad {
-  const total = loads.reduce((sum, load) => ({
+  const { inLine: _, ...total } = loads.reduce((sum, load) => ({
     // If the key is at its cap in any worker, that worker's report supplies the other fields.
     ...(sum.isAtCap ? sum : load),
     running: sum.running + load.running,
     waiting: sum.waiting + load.waiting,
   }));
+  // All workers count the same line. While it drains, the lowest count is the most recent.
+  const lineCounts = loads.flatMap(({ inLine }) => inLine ?? []);
+  const waiting = total.waiting + (lineCounts.length > 0 ? Math.min(...lineCounts) : 0);
   // The workers together may fill a shared cap, although none of them reports it as full.
   const fillsSharedCap = total.isShared && total.running >= total.cap;
-  return fillsSharedCap ? { ...total, isAtCap: true } : total;
+  return { ...total, waiting, isAtCap: total.isAtCap || fillsSharedCap };
 }
 
 /** Flattens worker reports into one entry per process and queue. */

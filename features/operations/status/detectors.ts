@@ -7,6 +7,7 @@
  */
 
 import type { StallReason } from "../../../runtime/api/events.ts";
+import type { KeyLoad } from "../../../runtime/api/waits.ts";
 import type { LateSchedule } from "../../../runtime/delivery/companion_link.ts";
 import type { Pause } from "../../companion/mod.ts";
 import type { QueueState, QueueStatus } from "../model/queue_status.ts";
@@ -74,6 +75,7 @@ const RATE_LIMIT_CURE = "Raise the 'rateLimit' if you can, or wait.";
 const SHARED_CAP_CURE =
   "Raise 'concurrency.shared' if you can, or wait. Use 'bq workers' to see which workers hold " +
   "the permits.";
+const KEY_CAP_CURE = "Raise 'concurrency.perKey' if you can, or wait.";
 const PRIORITY_CURE =
   "Add workers, raise their concurrency, or wait. To give this queue a share, use weights in " +
   "'priority'.";
@@ -383,12 +385,35 @@ function cureOfReachedLimit(live: readonly FoundWorker[]): string | undefined {
   if (live.every(({ stalled, waits }) => stalled?.reason === "priority" || waits?.behind)) {
     return PRIORITY_CURE;
   }
+  const [cappedKey] = keysOfCappedBacklog(live);
+  if (cappedKey) return cappedKey.isShared ? SHARED_CAP_CURE : KEY_CAP_CURE;
   // Workers take turns with the permits, so one of them may have every slot in use.
   const lacksOnlyPermits = ({ shared, concurrency }: FoundWorker): boolean =>
     shared!.waiting > 0 && shared!.running < concurrency;
   return live.every(({ shared }) => shared) && live.some(lacksOnlyPermits)
     ? SHARED_CAP_CURE
     : undefined;
+}
+
+/**
+ * Returns the keys that make up a fair queue's backlog, if it waits for their caps and not for
+ * workers: the caps cannot fill the handler slots, and only a few messages of other keys wait.
+ */
+export function keysOfCappedBacklog(live: readonly FoundWorker[]): KeyLoad[] {
+  // The workers count the same backlog at different times. A lack of workers shows in every count,
+  // and a burst only in some, so use the count with the fewest messages of other keys.
+  const [report] = live.flatMap(({ waits }) => waits?.othersInLine === undefined ? [] : waits)
+    .sort((a, b) => a.othersInLine! - b.othersInLine!);
+  const { keys = [], othersInLine = 0 } = report ?? {};
+  const cappedKeys = keys.filter(({ inLine }) => inLine !== undefined);
+  const cappedCount = cappedKeys.reduce((sum, { inLine }) => sum + inLine!, 0);
+  const usableSlots = cappedKeys.reduce(
+    (sum, { cap, isShared }) => sum + cap * (isShared ? 1 : live.length),
+    0,
+  );
+  const slots = slotsOf(live);
+  const areOthersFew = othersInLine < Math.min(cappedCount, Math.max(MIN_BACKLOG_SIZE, slots));
+  return usableSlots < slots && areOthersFew ? cappedKeys : [];
 }
 
 export function detectLateSchedule({ late }: Facts, state: QueueState): QueueStatus | undefined {
@@ -438,6 +463,8 @@ export function fallbackStatus(facts: Facts): QueueStatus {
   if (delayed > 0) {
     const cause = facts.overdueMs > 0 && live.length === 0
       ? "in the companion, and the oldest timer is already due"
+      : counts.isParentNext
+      ? "for a job's parts, a retry or a delay"
       : "for a retry or a delay";
     const reason = `${formatWaiting(delayed)} ${cause}. ${workerText}`;
     return { state, label: "waiting", reason };

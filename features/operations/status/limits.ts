@@ -8,7 +8,7 @@
 import type { ReachedLimit } from "../../../runtime/api/waits.ts";
 import type { QueueState, QueueStatus } from "../model/queue_status.ts";
 import { busiestKeys, type FoundWorker } from "../reading/workers.ts";
-import { type Facts, formatNames, pluralize } from "./detectors.ts";
+import { type Facts, formatNames, keysOfCappedBacklog, pluralize } from "./detectors.ts";
 
 const PERIODS = [
   ["day", 86_400_000],
@@ -63,16 +63,17 @@ export function detectKeyBacklog(
 }
 
 function describeKeyCaps(live: readonly FoundWorker[]): string | undefined {
-  const capped = busiestKeys(live).filter(({ isAtCap }) => isAtCap);
   const hasFreeSlot = live.some(({ runningCount, concurrency }) => runningCount < concurrency);
-  const [first, ...others] = capped.filter(({ waiting, cap }) => {
+  const capped = busiestKeys(live).filter(({ isAtCap }) => isAtCap).filter(({ waiting, cap }) => {
     if (waiting > 0) return true;
-    // Under `fair`, a key's backlog is in the companion, so a cap may delay messages although none
-    // waits in a worker. There are two cases in which being at the cap is no sign of that:
+    // A key's backlog may be outside the workers, so a cap may delay messages that no report
+    // counts. There are two cases in which being at the cap is no sign of that:
     // - A cap of 1 is reached by any key with a single message.
     // - Without a free slot, the messages outside the workers would wait under any cap.
     return cap > 1 && hasFreeSlot;
   });
+  const backlogKeys = keysOfCappedBacklog(live);
+  const [first, ...others] = backlogKeys.length > 0 ? backlogKeys : capped;
   if (first === undefined) return undefined;
   const subject = others.length === 0 ? "One key is at its cap" : "Several keys are at their cap";
   const option = first.isShared ? "concurrency.shared.perKey" : "concurrency.perKey";
@@ -93,18 +94,19 @@ function isRefusal({ hasKey, cost }: ReachedLimit): boolean {
 
 function describeRateLimits(limits: readonly ReachedLimit[]): string | undefined {
   if (limits.length === 0) return undefined;
-  const rates = [...new Set(limits.map(formatRate))].slice(0, 3).join(" or of ");
+  const rates = [...new Set(limits.map(formatRate))].slice(0, 3).join(" or ");
   const cost = limits.find(({ cost }) => cost !== undefined)?.cost;
-  return `Messages wait for the rate limit of ${rates} ('rateLimit').` +
+  return `Messages wait for the rate limit ${rates} ('rateLimit').` +
     (cost === undefined ? "" : ` A waiting message costs ${pluralize(cost, "unit")}.`);
 }
 
 function formatRate(limit: ReachedLimit): string {
-  const { max, perMs, hasCost, hasKey } = limit;
+  const { name, max, perMs, hasCost, hasKey } = limit;
   const [unit, unitMs] = PERIODS.find(([, ms]) => perMs % ms === 0) ?? ["millisecond", 1];
   const period = perMs === unitMs ? unit : pluralize(perMs / unitMs, unit);
   const amount = pluralize(max, hasCost ? "cost unit" : "message");
-  return `${amount} per ${period}${hasKey ? " for each key" : ""} ${scopeOf(limit)}`;
+  const rate = `of ${amount} per ${period}${hasKey ? " for each key" : ""} ${scopeOf(limit)}`;
+  return name === undefined ? rate : `'${name}' ${rate}`;
 }
 
 function describePriority(live: readonly FoundWorker[]): string | undefined {

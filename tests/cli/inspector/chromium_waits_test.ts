@@ -56,17 +56,19 @@ for (const fair of [undefined, false]) {
     await publish(crew, "reports", 42, { customer: "<b>acme</b>" });
     const workers = startCapped(crew, fair);
 
-    // A fair worker moves some of the messages to the companion, where they count as ready.
-    const { text, held } = await eventually(async () => {
+    // A fair worker moves some of the messages to the companion, where they count as ready. The
+    // key's row includes them.
+    const text = await eventually(async () => {
       const text = await read("messages?queue=reports", /<b>acme<\/b> at its cap/);
-      const [, held, ready] = /all workers 2 (\d+) .* Ready (\d+) /.exec(text)!.map(Number);
-      assert.equal(held! + ready!, 40);
+      const [, waiting, ready] = /all workers 2 (\d+) .* Ready (\d+) /.exec(text)!.map(Number);
+      const held = 40 - ready!;
+      assert.equal(waiting, 40);
+      assert.ok(text.includes(`2 running handlers, and ${held} messages in flight that have not`));
       if (fair === false) assert.equal(held, 40);
-      return { text, held };
-    });
+      return text;
+    }, { timeoutMs: 40_000 });
 
     assert.match(text, /limited One key is at its cap of 2 handlers across all workers/);
-    assert.ok(text.includes(`2 running handlers, and ${held} messages in flight that have not`));
     assert.match(text, /No fault has been detected/);
     await assertAccessible(page);
     await page.setViewportSize({ width: 390, height: 800 });

@@ -70,6 +70,25 @@ for (const fair of [true, false]) {
     }));
 }
 
+test("a fair backlog stays counted while a lower queue in priority uses the free slots", () =>
+  withFixture(BROKERS.redis, async (fixture) => {
+    const concurrency = { max: 4, key, shared: { perKey: 2 } };
+    const options = { priority: ["paid", "free"], concurrency };
+    const [bq] = [startWorker(fixture, options), startWorker(fixture, options)];
+    await publish(bq, "paid", Array(400).fill("acme"));
+    await fixture.clock.advance(SECOND);
+    await publish(bq, "free", Array.from({ length: 200 }, (_, index) => `customer ${index}`));
+    await fixture.clock.advance(60 * SECOND);
+
+    // The workers unsubscribe from `paid` while they have no slot for it.
+    for (let reads = 0; reads < 20; reads++) {
+      await fixture.clock.advance(3 * SECOND);
+      const { status, keys } = await read(bq, "paid");
+      assert.equal(status.label, "limited");
+      assert.ok(keys![0]!.waiting > 350, `${keys![0]!.waiting} wait`);
+    }
+  }));
+
 test("a used-up rate limit holds back only a queue that has messages", () =>
   withFixture(BROKERS.redis, async (fixture) => {
     const rateLimit = { max: 2, perMs: 600 * SECOND };
@@ -109,4 +128,49 @@ test("a key at its cap does not explain a wait while every slot is in use", () =
     await publish(bq, "paid", ["acme", "acme", ...others]);
     await fixture.clock.advance(6 * SECOND);
     assert.equal((await read(bq, "paid")).status.label, "working");
+  }));
+
+for (const shared of [false, true]) {
+  for (
+    const { binding, tokens, rate } of [
+      { binding: "requests", tokens: 100, rate: "10 messages" },
+      { binding: "tokens", tokens: 60_000, rate: "200,000 cost units" },
+    ]
+  ) {
+    test(`only the limit of ${binding} is named if it binds, with shared: ${shared}`, () =>
+      withFixture(BROKERS.redis, async (fixture) => {
+        const perMs = 60 * SECOND;
+        const rateLimit = [
+          { name: "requests", max: 10, perMs, shared },
+          { name: "tokens", max: 200_000, perMs, shared, cost: () => tokens },
+        ];
+        const bq = startWorker(fixture, { queue: "paid", concurrency: 20, rateLimit });
+        await publish(bq, "paid", Array(100).fill("acme"));
+        const scope = shared ? "across all workers" : "in each worker";
+
+        for (let seconds = 10; seconds <= 150; seconds += 10) {
+          await fixture.clock.advance(seconds === 10 ? 5 * SECOND : 10 * SECOND);
+          const { reason } = (await read(bq, "paid")).status;
+          const sentence = `rate limit '${binding}' of ${rate} per minute ${scope} ('rateLimit').`;
+          assert.ok(reason.includes(sentence), `at ${seconds - 5} s: ${reason}`);
+        }
+      }));
+  }
+}
+
+test("the queues in priority show an unnamed shared limit, and no internal one", () =>
+  withFixture(BROKERS.redis, async (fixture) => {
+    const rateLimit = { max: 10, perMs: 60 * SECOND, shared: true };
+    const bq = startWorker(fixture, { priority: ["paid", "free"], concurrency: 20, rateLimit });
+    for (const queue of ["paid", "free"]) await publish(bq, queue, Array(100).fill("acme"));
+
+    for (let reads = 0; reads < 10; reads++) {
+      await fixture.clock.advance(7 * SECOND);
+      for (const queue of ["paid", "free"]) {
+        assert.match(
+          (await read(bq, queue)).status.reason,
+          /rate limit of 10 messages per minute across all workers \('rateLimit'\)/,
+        );
+      }
+    }
   }));

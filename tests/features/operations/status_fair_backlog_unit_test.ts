@@ -1,0 +1,162 @@
+/**
+ * Tests the status of a fair queue whose keys have a cap, on the fake clock. The backlog of such a
+ * queue is in the companion, in its _line_, whose head the workers count every ten seconds
+ * (`features/companion/fair/line_counter.ts`).
+ *
+ * Two workers have four handler slots each, and a handler takes five seconds.
+ *
+ * @module
+ * @level unit
+ */
+
+import { BabelQueue, memory, MemoryStore, type RunOptions } from "@bq/core";
+import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
+import { type QueueWithStatus, statuses } from "@bq/core/operations";
+import { fakeClock } from "@bq/core/testing";
+import assert from "node:assert/strict";
+import { test } from "../../fixtures/harness.ts";
+
+const URN = "urn:shop:report:build";
+const SECOND = 1_000;
+const key = ({ data }: { data: Record<string, unknown> }): string => `${data.customer}`;
+const SHARED_CAP = { max: 4, key, shared: { perKey: 2 } };
+
+/** Counts the reads of a line's head. No other read asks for 500 entries. */
+class CountingStore extends MemoryCompanionStore {
+  headReads = 0;
+
+  override list(
+    ...args: Parameters<MemoryCompanionStore["list"]>
+  ): ReturnType<MemoryCompanionStore["list"]> {
+    if (args[0].startsWith("line ") && args[1].max === 500) this.headReads++;
+    return super.list(...args);
+  }
+}
+
+class Fleet implements AsyncDisposable {
+  readonly clock: ReturnType<typeof fakeClock> = fakeClock();
+  readonly store: CountingStore = new CountingStore();
+  readonly #broker: MemoryStore = new MemoryStore();
+  readonly #clients: BabelQueue[] = [];
+  readonly tool: BabelQueue = this.#client();
+
+  async publish(count: number, customerOf: (index: number) => string): Promise<void> {
+    const customers = Array.from({ length: count }, (_, index) => customerOf(index));
+    await this.tool.publishMany(
+      customers.map((customer) => ({ message: URN, data: { customer } })),
+    );
+  }
+
+  start(concurrency: NonNullable<RunOptions["concurrency"]>): void {
+    for (const bq of [this.#client(), this.#client()]) {
+      void bq.handle(URN, () => this.clock.sleep(5 * SECOND)).run({ concurrency });
+    }
+  }
+
+  async readAfter(seconds: number): Promise<QueueWithStatus> {
+    await this.clock.advance(seconds * SECOND);
+    return (await statuses(this.tool, { queues: ["default"] }))[0]!;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    const closing = Promise.all(this.#clients.map((bq) => bq.close()));
+    await this.clock.advance(60 * SECOND);
+    await closing;
+  }
+
+  #client(): BabelQueue {
+    const options = { clock: this.clock, companion: defineCompanion(this.store), onEvent() {} };
+    this.#clients.push(new BabelQueue(memory({ store: this.#broker }), options));
+    return this.#clients.at(-1)!;
+  }
+}
+
+test("one customer's backlog stays limited and counted while other customers arrive", async () => {
+  await using fleet = new Fleet();
+  await fleet.publish(300, () => "big");
+  fleet.start(SHARED_CAP);
+
+  for (let second = 1; second <= 120; second++) {
+    await fleet.publish(1, () => `small ${second}`);
+    const { status, keys, ready, inFlight } = await fleet.readAfter(1);
+    if (second < 20) continue;
+    assert.deepEqual([status.label, status.cure], ["limited", undefined], `at ${second} s`);
+    assert.match(status.reason, /^One key is at its cap of 2 handlers across all workers/);
+    assert.equal(keys![0]!.key, "big");
+    // The margin allows for the running messages, the small customers and the age of the count.
+    const { waiting } = keys![0]!;
+    assert.ok(Math.abs(ready + inFlight - waiting) < 25, `${waiting} of ${ready + inFlight}`);
+  }
+});
+
+for (
+  const { concurrency, cure } of [
+    { concurrency: SHARED_CAP, cure: "concurrency.shared" },
+    { concurrency: { max: 4, key, perKey: 2, fair: true }, cure: "concurrency.perKey" },
+  ]
+) {
+  test(`a backlog behind ${cure} falls behind as planned after 15 minutes`, async () => {
+    await using fleet = new Fleet();
+    await fleet.publish(1_500, () => "big");
+    fleet.start(concurrency);
+    assert.equal((await fleet.readAfter(890)).status.label, "limited");
+
+    const { status } = await fleet.readAfter(20);
+
+    assert.deepEqual([status.state, status.planned], ["fallingBehind", true]);
+    assert.ok(status.cure!.startsWith(`Raise '${cure}' if you can`), status.cure);
+  });
+}
+
+for (
+  const { what, customerOf } of [
+    { what: "200 customers wait", customerOf: (index: number) => `${index % 200}` },
+    { what: "four customers' caps fill the slots", customerOf: (index: number) => `${index % 4}` },
+    {
+      what: "small customers pile up alongside a large one",
+      customerOf: (index: number) => index % 2 ? "big" : `${index}`,
+    },
+  ]
+) {
+  test(`a fair queue is short of workers if ${what}`, async () => {
+    await using fleet = new Fleet();
+    await fleet.publish(1_000, customerOf);
+    fleet.start(SHARED_CAP);
+
+    const { status } = await fleet.readAfter(90);
+
+    assert.deepEqual([status.state, status.planned], ["fallingBehind", undefined]);
+  });
+}
+
+test("workers stop reading the line and reporting its key once it is empty", async () => {
+  await using fleet = new Fleet();
+  await fleet.publish(60, () => "big");
+  fleet.start(SHARED_CAP);
+  await fleet.readAfter(25);
+  assert.match(`${await fleet.store.workers(fleet.clock.now())}`, /"key":"big"[^}]*"inLine"/);
+  // Each of the two workers has read at most three times in 25 s.
+  assert.ok(fleet.store.headReads <= 6, `${fleet.store.headReads} reads`);
+
+  // Two at a time, the 60 messages take 150 s.
+  assert.equal((await fleet.readAfter(175)).status.label, "idle");
+  assert.doesNotMatch(`${await fleet.store.workers(fleet.clock.now())}`, /big|InLine/);
+  const { headReads } = fleet.store;
+  await fleet.readAfter(60);
+  assert.equal(fleet.store.headReads, headReads);
+});
+
+for (
+  const { what, concurrency } of [
+    { what: "a cap", concurrency: { max: 4, key, fair: true } },
+    { what: "fair", concurrency: { ...SHARED_CAP, fair: false } },
+  ]
+) {
+  test(`a worker without ${what} never reads the head of the line`, async () => {
+    await using fleet = new Fleet();
+    await fleet.publish(300, () => "big");
+    fleet.start(concurrency);
+    await fleet.readAfter(30);
+    assert.equal(fleet.store.headReads, 0);
+  });
+}

@@ -434,14 +434,16 @@ export class Seat {
     return hasCappedKeys ? Promise.resolve(0) : this.#owner.countWaiting();
   }
 
+  recordProgress(atMs: number): void {
+    this.#group.progressAtMs = Math.max(this.#group.progressAtMs, atMs);
+  }
+
   /**
    * Returns the reason to report if other queues keep this one from starting, and the last time that
    * any of them started or progressed.
    */
-  obstacle(ownProgressAtMs: number): { reason: StallReason | undefined; activeAtMs: number } {
-    const group = this.#group;
-    group.progressAtMs = Math.max(group.progressAtMs, ownProgressAtMs);
-    const activeAtMs = Math.max(group.startedAtMs, group.progressAtMs);
+  obstacle(): { reason: StallReason | undefined; activeAtMs: number } {
+    const activeAtMs = Math.max(this.#group.startedAtMs, this.#group.progressAtMs);
     const isEmpty = this.#isDrained && this.#owner.backlog().size === 0;
     if (isEmpty || !this.isHeldBack) return { reason: undefined, activeAtMs };
     const isStuck = this.freeSlots <= 0 &&

@@ -75,7 +75,8 @@ function keyLoads({ env: { flow }, manager }: WorkerParts, lineCounts: LineCount
     const deliveries = deliveriesByKey.get(key) ?? [];
     const running = deliveries.filter(({ isAtWork }) => isAtWork).length;
     const waiting = deliveries.filter(({ isInBacklog }) => isInBacklog).length;
-    const isShared = sharedCap !== undefined && !(localCap < sharedCap && running >= localCap);
+    // With both caps, report the shared one, unless this worker has reached a lower local cap.
+    const isShared = sharedCap !== undefined && (sharedCap <= localCap || running < localCap);
     const cap = isShared ? sharedCap : localCap;
     const load = { key, running, waiting, cap, isShared, isAtCap: isAtCap(deliveries, cap) };
     const inLine = lineCounts.get(key) ?? 0;
@@ -134,6 +135,6 @@ function describeLimit(
 }
 
 function queuesAhead({ env: { flow: { strictOrder }, queue }, seat }: WorkerParts): string[] {
-  if (strictOrder === undefined || seat?.obstacle(-Infinity).reason !== "priority") return [];
+  if (strictOrder === undefined || seat?.obstacle().reason !== "priority") return [];
   return strictOrder.slice(0, strictOrder.indexOf(queue));
 }

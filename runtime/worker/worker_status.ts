@@ -31,7 +31,8 @@ export class WorkerStatus {
     const load = manager.load();
     // Delayed messages that are due stay in the companion while the broker refuses to take them.
     const hasStuckTimers = env.companion?.link?.isStuck(env.queue) === true;
-    const inGroup = seat?.obstacle(load.progressAtMs);
+    seat?.recordProgress(load.progressAtMs);
+    const inGroup = seat?.obstacle();
     const reason = this.#externalStallReason() ?? inGroup?.reason ?? load.obstacle ??
       (hasStuckTimers ? "writeFailed" : undefined);
     this.#idleSlotWatch.check(manager, seat?.freeSlots);

@@ -13,7 +13,7 @@
 import type { JsonObject } from "../../core/envelope.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { codeOf } from "../../core/thrown.ts";
-import { captureAsyncContext } from "../../internal/util/async_context.ts";
+import { captureAsyncContext, type KeptContext } from "../../internal/util/async_context.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
 import { markSupportOf, type ToolContext } from "../../runtime/api/marks.ts";
@@ -40,7 +40,7 @@ export class Sealer {
   readonly #isInherited: boolean;
   readonly #payload: JsonObject;
   readonly #refusals: Refusals;
-  readonly #inHandlerContext: ReturnType<typeof captureAsyncContext> = captureAsyncContext();
+  readonly #inHandlerContext: KeptContext = captureAsyncContext();
   /** The last output that was sealed, so that a repeated write does not call the cipher again. */
   #lastOutput: { readonly result: unknown; readonly sealed: HandlerOutput } | undefined;
 

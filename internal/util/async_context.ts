@@ -1,32 +1,35 @@
 /**
- * Runs later work in the async context of an earlier call, such as the values of an
- * `AsyncLocalStorage`, with web standards only.
+ * Captures an async context (`AsyncLocalStorage`) with web standards only, so that work can return
+ * to it later.
+ *
+ * For example, a plugin's call into the worker may start other messages. Their handlers must not
+ * inherit the tenant or the trace of the message that the plugin is processing.
  *
  * @module
  */
 
-/** One call, and the promise of the call after it. */
-interface Link {
-  readonly start: () => void;
-  readonly next: Promise<Link>;
-}
+/** Runs `work` in the captured context, in a later microtask. */
+export type KeptContext = <T>(work: () => T | Promise<T>) => Promise<T>;
 
 /**
- * Returns a function that runs its argument in the async context that is active now. It relies on
- * a promise's callback running in the context in which `then` was called.
+ * Captures the current context. A promise callback runs in the context that registered it, so one
+ * callback is always kept pending. When triggered, it registers its successor and starts the work.
  */
-export function captureAsyncContext(): <T>(work: () => Promise<T>) => Promise<T> {
-  let tail = Promise.withResolvers<Link>();
-  const serve = ({ start, next }: Link): void => {
-    void next.then(serve);
-    start();
+export function captureAsyncContext(): KeptContext {
+  const queuedWork: (() => void)[] = [];
+  let triggerCallback: () => void;
+  const registerCallback = (): void => {
+    const { promise, resolve } = Promise.withResolvers<void>();
+    triggerCallback = resolve;
+    void promise.then(() => {
+      registerCallback();
+      for (const work of queuedWork.splice(0)) work();
+    });
   };
-  void tail.promise.then(serve);
+  registerCallback();
   return (work) =>
-    new Promise((resolve, reject) => {
-      const previous = tail;
-      tail = Promise.withResolvers();
-      const start = (): void => void Promise.resolve().then(work).then(resolve, reject);
-      previous.resolve({ start, next: tail.promise });
+    new Promise((resolve) => {
+      queuedWork.push(() => resolve(Promise.resolve().then(work)));
+      triggerCallback();
     });
 }

@@ -11,7 +11,7 @@ import type { Choices } from "./choices.ts";
 import type { CompanionSlot } from "./companion_link.ts";
 import type { EventHub } from "../api/events.ts";
 import type { HandlerRunner } from "./handler.ts";
-import type { KeptContext } from "./kept_context.ts";
+import type { KeptContext } from "../../internal/util/async_context.ts";
 import type { Mode } from "./mode.ts";
 import type { ResolvedOptions } from "../api/options.ts";
 import type { Router } from "../api/router.ts";

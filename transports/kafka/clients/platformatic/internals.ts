@@ -202,11 +202,12 @@ export async function openReader(
       const { topic, partition, offset } = from;
       consumer.topics.track(topic);
       let topicId = "";
-      return readFromLeader(from, async ({ refresh }) => {
+      const findLeader = async ({ refresh }: { readonly refresh: boolean }): Promise<number> => {
         const { topics } = await consumer.metadata({ topics: [topic], forceUpdate: refresh });
         topicId = topics.get(topic)?.id ?? "";
         return topics.get(topic)?.partitions[partition]?.leader ?? -1;
-      }, async (node) => {
+      };
+      return readFromLeader(from, findLeader, async (node) => {
         const { responses, throttleTimeMs } = await consumer.fetch({
           node,
           maxWaitTime: READER_MAX_WAIT_MS,
@@ -226,8 +227,11 @@ export async function openReader(
         const isThrottled = responses.length === 0 && throttleTimeMs > 0;
         if (isThrottled) return { records: [], next: offset, throttled: true };
         const [raw] = (responses[0]?.partitions[0]?.records ?? []) as unknown as RawRecords[];
-        if (raw === undefined) return { records: [], next: offset };
-        return peekBatches(from, raw, codecs);
+        if (raw !== undefined) return peekBatches(from, raw, codecs);
+        // If the leader has moved, the library updates its metadata and returns an empty response.
+        // That must not be taken for the end of the partition.
+        if (await findLeader({ refresh: false }) !== node) throw new Error("the leader has moved");
+        return { records: [], next: offset };
       });
     },
     close,

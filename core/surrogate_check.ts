@@ -11,7 +11,7 @@ import { escapePointerKey } from "./writable.ts";
 
 /**
  * Checks the final body of a new message. It parses the body, so call it only if the encoder has
- * seen a lone surrogate. One in the trace id causes only a warning, because it may be inherited.
+ * seen a lone surrogate. The trace id may be inherited, so a surrogate there causes only a warning.
  *
  * @param isAllowed True to warn instead of throwing, whichever field has the surrogate.
  * @throws {BabelQueueError} `invalid_data`, with the path of the first such field.

@@ -1,7 +1,7 @@
 /**
  * The Lua scripts with which `redisStore` writes claims and marks, and the batching of those writes
  * into one script call. A key holds `claim:<token>` while its message is being handled (a _claim_),
- * and afterwards a _mark_: the nine-digit number of its consumer, or `1` if it names none.
+ * and afterwards a _mark_: a nine-digit _consumer_ number (`identity.ts`), or `1` if there is none.
  *
  * @module
  */
@@ -32,9 +32,9 @@ local function set(key, ...)
 end`;
 
 /**
- * The reply to a write is one integer: a code from this table, or a number that a claim has found.
- * - If another claim has the id, it is the milliseconds until that claim expires (0 or more).
- * - If the id's mark names a consumer, it is the consumer's number, negated.
+ * The reply to a write is one integer. Besides the codes in this table, a claim can return:
+ * - 0 or more, if another claim holds the id: the milliseconds until that claim expires.
+ * - A consumer's number, negated, if the id has a mark that names that consumer.
  */
 export const REPLY = {
   /** The mark was written, or a claim found a mark that names no consumer. */

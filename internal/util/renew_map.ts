@@ -1,5 +1,5 @@
 /**
- * Keeps a map through which every message passes from retaining finished messages.
+ * Periodically replaces a long-lived map of messages, so that finished messages can be collected.
  *
  * Once a `Map` has survived a full garbage collection, V8 retains many of its deleted entries until
  * the next one, and copies all that they refer to into the old generation. A new map does not.
@@ -12,7 +12,7 @@ const MIN_INSERTIONS_PER_COPY = 32;
 
 /** Returns `map`, or at times a copy to use instead. Call it before each insertion. */
 export function renewIfDue<K, V>(map: Map<K, V>, insertionCount: number): Map<K, V> {
-  // The interval grows with the map, so that each insertion pays for less than one copied entry.
+  // The interval grows with the map, so that on average an insertion copies less than one entry.
   let interval = MIN_INSERTIONS_PER_COPY;
   while (interval < 4 * map.size) interval *= 2;
   return insertionCount % interval === 0 ? new Map(map) : map;

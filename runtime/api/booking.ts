@@ -29,15 +29,17 @@ export interface BookingCharge {
 export interface BookingMessage {
   /** The first of these whose window is paused, or has no room for the cost, refuses the message. */
   readonly charges: readonly BookingCharge[];
-  /** If true, nothing is stored. The later messages of this booking still cannot use its room. */
+  /**
+   * If true, it only checks for room. Later messages of this booking still cannot use that room.
+   */
   readonly onlyLooks: boolean;
-  /** Indexes of earlier messages. It shares the refusal of the first of them that has one. */
+  /** Indexes of earlier messages. If any is refused, this one gets the first such refusal. */
   readonly follows: readonly number[];
 }
 
 /** The messages are decided in their order. A refusal does not stop the later ones. */
 export interface Booking {
-  /** Their names are distinct. There is at least one, and no message needs to refer to it. */
+  /** At least one window, all with distinct names. It is fine if no message refers to a window. */
   readonly windows: readonly BookingWindow[];
   readonly messages: readonly BookingMessage[];
 }
@@ -48,8 +50,8 @@ export interface BookingRefusal {
   readonly window: number;
   /**
    * The time until the window's pause is over and the cost fits, given the messages counted so far.
-   * It is 0 if only messages that look are in the way, or after a lost race in SQL. A cost above `max`
-   * waits for an empty window.
+   * It is 0 if only messages with `onlyLooks` are in the way, or after a lost race in SQL. A cost
+   * above `max` waits for an empty window.
    */
   readonly waitMs: number;
 }

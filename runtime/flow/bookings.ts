@@ -1,13 +1,14 @@
 /**
- * Asks a queue's shared rate limits for starts. A store never refunds, so a delivery must be counted
- * in all its limits or in none. The waiting deliveries are collected into one _booking_ at a time:
+ * Requests starts from a queue's shared rate limits. A store never refunds, so a delivery must be
+ * counted in all its limits or in none. Waiting deliveries are decided together, in a _booking_:
  *
- * 1. List each delivery's charges (`charges.ts`), the oldest promise of a start first.
- * 2. Refuse, without a call, the deliveries that a window is known to refuse.
+ * 1. List what each delivery needs: its _charges_ (`charges.ts`). Deliveries that were promised an
+ *    earlier start (`cost_turns.ts`) go first.
+ * 2. Refuse, without a store call, the deliveries that are already known not to fit.
  * 3. Let the store decide on the others in one call. If it cannot, see `look_then_take.ts`.
  *
- * A job may turn out to be cancelled. So if it has a cost and its limits are scarce, it only looks at
- * its start, and is booked just before the user's code.
+ * A job may turn out to be cancelled. So if it has a cost and its limits have little room, it only
+ * _looks_ at first: it checks for room, and takes none. It is counted just before the user's code.
  *
  * @module
  */
@@ -24,16 +25,16 @@ import type { QuotaShares } from "./quota_shares.ts";
 import type { SharedLimit } from "./shared_limit.ts";
 
 /**
- * Without a cost, a booking takes only this fraction of a limit. If a process stalls after a grant,
- * its messages start late, in another period. The fraction bounds how far that can exceed the limit.
- * A distant store needs more, up to `distant`, for one call at a time to keep the limit's pace.
+ * If no limit has a cost, requests are merged only up to this fraction of a limit's `max`. When a
+ * process stalls after a grant, its messages start in a later period, and the fraction bounds the
+ * excess there. Calls are sequential, so a distant store needs more to keep the limit's pace.
  */
 const MERGED_FRACTION = { near: 0.02, distant: 0.25 } as const;
 
-/** The wait of a delivery whose room was taken by another in the same moment. */
+/** How long a delivery waits if a concurrent one took its room, so that no wait is known. */
 const RACE_WAIT_MS = 20;
 
-/** After this many looks whose room was gone at the user's code, a job is booked at its start. */
+/** If a job's look succeeds this often, but the room is gone later, it is counted at its start. */
 const MAX_LOOKS = 2;
 
 /** One call of `take`: a single delivery, or the members of a batch in their order. */
@@ -43,21 +44,19 @@ interface Request {
   resolve(granted: readonly ActiveDelivery[]): void;
 }
 
-/** The bookings of one queue. */
 export class Bookings {
   readonly #counters: readonly SharedCounter[];
-  /** The turns of the limits that have a cost. */
   readonly #turns: readonly CostTurns[];
   readonly #chargesOf: (active: ActiveDelivery) => Charge[];
   readonly #shares: QuotaShares | undefined;
   readonly #clock: Clock;
-  /** The limit that makes the calls of `book`. Undefined once that is known to be impossible. */
+  /** The limit through which `book` is called. Undefined if one call cannot decide a booking. */
   #booker: SharedLimit | undefined;
-  /** One list, or one for each key if all limits have one. It exists while `#serve` runs for it. */
+  /** Pending requests, by key if all limits have one. Each entry has a running `#serve`. */
   readonly #waiting: Map<string | undefined, Request[]> = new Map();
-  /** How often a job has been let start after only a look. See `MAX_LOOKS`. */
+  /** How often each job has started after only a look. See `MAX_LOOKS`. */
   readonly #lookCounts: WeakMap<ActiveDelivery, number> = new WeakMap();
-  /** When, by name, a void booking has counted a delivery. See `#withoutPaid`. */
+  /** By window name, when a delivery was counted in a grant that came too late to use. */
   readonly #paidAtMs: WeakMap<ActiveDelivery, Map<string, number>> = new WeakMap();
   /** Times the bookings that grant a start. */
   readonly #roundTrip: RoundTrip = new RoundTrip();
@@ -73,7 +72,7 @@ export class Bookings {
     this.#chargesOf = chargesOf;
     this.#shares = shares;
     this.#clock = clock;
-    // The shortest period decides whether a grant is late.
+    // Book through the limit with the shortest period, because that decides if a grant is late.
     const [first] = counters.toSorted((a, b) => a.limit.perMs - b.limit.perMs);
     if (counters.every(({ store }) => store.canBookWith(first!.store))) this.#booker = first?.store;
   }
@@ -121,7 +120,7 @@ export class Bookings {
     if (this.#turns.length > 0) return true;
     const names = deliveries.flatMap((active) => this.#namesOf(active));
     const fits = names.every(([{ limit: { max, perMs } }, name]) => {
-      // Twice the limit's pace lets the worker catch up.
+      // Allow twice the starts that fall due in one round trip, so that the worker can catch up.
       const needed = 2 * this.#roundTrip.ms / perMs;
       const fraction = Math.min(Math.max(needed, MERGED_FRACTION.near), MERGED_FRACTION.distant);
       return !counts.has(name) || counts.get(name)! + deliveries.length <= fraction * max;
@@ -141,7 +140,8 @@ export class Bookings {
     const all = groups.flatMap(({ candidates }) => candidates);
     for (const candidate of all) this.#prepare(candidate, true);
     await this.#decide(all);
-    // Another queue's pause only changes this queue's share, which the store has yet to apply.
+    // Another queue's pause is no reason to refuse: it only shrinks this queue's weighted share. So
+    // book those deliveries again, with the new share and without the guards.
     const toRepeat = all.filter(({ obstacle }) =>
       obstacle && this.#shares?.isGuard(obstacle.charge)
     );
@@ -157,31 +157,31 @@ export class Bookings {
   }
 
   /** Sets what the store must be asked for a candidate, and the obstacle if one is known already. */
-  #prepare(candidate: Candidate, readsOtherQueues: boolean): void {
+  #prepare(candidate: Candidate, withShareGuards: boolean): void {
     const { active, follows } = candidate;
-    const isCostlyJob = active.placement.mayBeCancelled === true && !active.isAtWork &&
+    const isJobWithCost = active.placement.mayBeCancelled === true && !active.isAtWork &&
       this.#namesOf(active).some(([{ turns }]) => turns);
-    // A job that holds up others runs unasked now and then, so that it can notice a cancel.
-    const runsUnasked = isCostlyJob && this.#turns.some((turns) => turns.isDueForCheck(active));
+    // A job that has the turn blocks others, so it periodically runs uncharged to notice a cancel.
+    const isCancelCheck = isJobWithCost && this.#turns.some((turns) => turns.isDueForCheck(active));
     const inherited = follows.find(({ obstacle }) => obstacle)?.obstacle;
-    const charges = runsUnasked || inherited
+    const charges = isCancelCheck || inherited
       ? []
       : this.#withoutPaid(active, this.#chargesOf(active));
     const isScarce = charges.some((charge) => charge.cost > 0 && !isAmple(charge));
-    const looksFirst = isCostlyJob && isScarce && (this.#lookCounts.get(active) ?? 0) < MAX_LOOKS;
-    if (this.#shares && charges.length > 0) charges.push(...this.#shares.charges(readsOtherQueues));
+    const looksFirst = isJobWithCost && isScarce && (this.#lookCounts.get(active) ?? 0) < MAX_LOOKS;
+    if (this.#shares && charges.length > 0) charges.push(...this.#shares.charges(withShareGuards));
     const known = charges.find(({ knownWaitMs }) => knownWaitMs > 0);
     const earlier = known ? charges.slice(0, charges.indexOf(known)) : charges;
-    // A cost that does not fit must be the reason for a refusal, or it would get no turn. So the
-    // charges before a known obstacle are still looked at, if any has a cost.
+    // A message gets a turn only if it is refused for its cost. So even with a known obstacle, the
+    // earlier charges are looked at if any of them costs more than 1.
     candidate.charges = !known || earlier.some(({ cost }) => cost > 1) ? earlier : [];
     candidate.obstacle = known ? { charge: known, waitMs: () => known.knownWaitMs } : inherited;
-    candidate.onlyLooks = runsUnasked || looksFirst || known !== undefined;
+    candidate.onlyLooks = isCancelCheck || looksFirst || known !== undefined;
   }
 
   /**
-   * A grant that is too late for a period of a second is still good for a daily quota, which may have
-   * no second start to give. Such a charge becomes a guard.
+   * Turns the charges that a late grant has already paid into guards. A grant that is too late for
+   * a per-second limit is still valid for a daily quota, which may have no second start to give.
    */
   #withoutPaid(active: ActiveDelivery, charges: readonly Charge[]): Charge[] {
     return charges.map((charge) => {
@@ -193,7 +193,7 @@ export class Bookings {
     });
   }
 
-  /** Sets the obstacles of the candidates that may not start, and counts the others. */
+  /** Sets `obstacle` on the candidates that may not start, and charges the others. */
   async #decide(all: readonly Candidate[]): Promise<void> {
     const candidates = all.filter(({ charges }) => charges.length > 0);
     if (candidates.length === 0) return;
@@ -229,7 +229,7 @@ export class Bookings {
     resolve(candidates.filter(({ obstacle }) => !obstacle).map(({ active }) => active));
   }
 
-  /** An outage says nothing about the room, so it must not lead to a promise or a turn. */
+  /** A store outage does not mean that the limit is full, so it earns no promise and no turn. */
   #refusalOf({ counter: { limit, store }, name, refuse }: Charge, waitMs: number): Refusal {
     const failing = [store, this.#booker].find((store) => store?.failure);
     if (failing) return { limit, name, waitMs: Math.max(1, failing.backOffMs) };
@@ -238,8 +238,9 @@ export class Bookings {
 }
 
 /**
- * Like `lookThenTake`, in one atomic call. If the answer comes too late, it decides nothing, and
- * returns the candidates that were counted. Returns undefined if the store cannot book.
+ * Like `lookThenTake`, in one atomic call. Normally it returns an empty list. If the answer comes
+ * too late to use, it sets no obstacles, and returns the candidates that the store has counted.
+ * Returns undefined if the store cannot book.
  */
 async function bookInOneCall(
   booker: SharedLimit,
@@ -270,7 +271,7 @@ async function bookInOneCall(
     const { charges, follows } = candidate;
     const refusal = result?.refusals[index];
     if (result && !refusal) continue;
-    // Without an answer, the first charge stands for them all.
+    // If the store did not answer, report the first charge as the obstacle.
     const charge = charges.find(({ name }) => indexByName.get(name) === refusal?.window);
     candidate.obstacle = follows.find(({ obstacle }) => obstacle)?.obstacle ??
       { charge: charge ?? charges[0]!, waitMs: () => refusal?.waitMs ?? 0 };
@@ -278,14 +279,14 @@ async function bookInOneCall(
   return [];
 }
 
-/** A batch keeps the order of a partition or key, so a member follows the last one of each. */
+/** To keep a batch in order, each member follows the previous one of its partition and its key. */
 function candidatesOf(deliveries: readonly ActiveDelivery[]): Candidate[] {
   const candidates: Candidate[] = [];
   for (const active of deliveries) {
-    const lastWithSame = (lineOf: (active: ActiveDelivery) => unknown): Candidate | undefined =>
-      lineOf(active) === undefined
+    const lastWithSame = (groupOf: (active: ActiveDelivery) => unknown): Candidate | undefined =>
+      groupOf(active) === undefined
         ? undefined
-        : candidates.findLast((other) => lineOf(other.active) === lineOf(active));
+        : candidates.findLast((other) => groupOf(other.active) === groupOf(active));
     const follows = [
       lastWithSame(({ delivery }) => delivery.orderingUnit),
       lastWithSame(({ placement }) => placement.key),

@@ -1,7 +1,8 @@
 /**
- * Lists what a delivery needs from a queue's shared rate limits: room in each limit's window, and
- * that no _guard_ is paused. A guard counts nothing, and only carries another party's pause: a key's
- * claim (`key_claims.ts`), a turn (`cost_turns.ts`) or a yield limit (`priority/rate_claim.ts`).
+ * Lists a delivery's _charges_: what it needs from each _window_, a named counter in the store of a
+ * shared rate limit. Most need room for a cost. A _guard_ counts nothing, and only needs its window
+ * not to be paused. Other messages use such pauses to hold this one back: for a key's claim
+ * (`key_claims.ts`), a turn (`cost_turns.ts`) or a yield limit (`priority/rate_claim.ts`).
  *
  * @module
  */
@@ -36,7 +37,7 @@ export interface Charge {
 /** A delivery in a booking. */
 export interface Candidate {
   readonly active: ActiveDelivery;
-  /** Earlier members of its batch that it must not overtake. It shares their obstacle. */
+  /** Earlier members of its batch that it must not overtake. If one is refused, so is it. */
   readonly follows: readonly Candidate[];
   charges: readonly Charge[];
   /** True if nothing is counted, even if all the charges fit. */
@@ -48,7 +49,7 @@ export interface Candidate {
 /** The charge that has refused a delivery. */
 export interface Obstacle {
   readonly charge: Charge;
-  /** It may ask the store, which the booking's other requests do not wait for. */
+  /** May query the store. The booking's other requests are answered without waiting for it. */
   waitMs(): number | Promise<number>;
 }
 
@@ -86,10 +87,10 @@ export function chargesOf(
     counter,
     name,
     cost,
-    // The last answer says when one start fits, which is too early for a higher cost.
+    // The store's last answer gives the wait for one start, which is too short for a higher cost.
     knownWaitMs: cost > 1 || store.spares?.count ? 0 : store.remainingWaitMs(name),
     refuse(waitMs: number): Refusal {
-      // If the cost fits after an HTTP 429's pause, no other message is taking the room.
+      // If only an HTTP 429's pause is in the way, nothing is overtaking, so no turn is needed.
       const unused = store.unusedInPause(name);
       if (turns && unused < cost) return turns.refuseForRoom(active, name, waitMs);
       return { ...refuse(waitMs), unused };
@@ -97,7 +98,7 @@ export function chargesOf(
   }];
 }
 
-/** Returns true if a window's last answer leaves it half free after the charge, and a key 20 starts. */
+/** Returns true if the charge leaves half the window free, and at least 20 starts for a key. */
 export function isAmple({ counter: { limit, store }, name, cost }: Charge): boolean {
   return (store.unusedOf(name) ?? 0) - cost >= Math.max(limit.max / 2, limit.key ? 20 : 0);
 }

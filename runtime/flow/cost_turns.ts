@@ -2,19 +2,18 @@
  * Keeps a costly message from starving under a rate limit with a `cost`.
  *
  * A message gets all of its cost or none. Cheaper messages may pass one that does not fit, but they
- * would take the room as fast as it comes back. So:
+ * would use up the capacity as fast as it returns. So:
  *
- * 1. A refusal _promises_ the message the time at which it would fit if nothing else started.
- * 2. From that time on, the message is _overtaken_. If it still does not fit, it takes the counter's
- *    _turn_: a pause under a second name, in the client and in the limit's store. The turn holds back
- *    the messages that are not overtaken, and lapses just after its own message would fit.
+ * 1. A refused message is _promised_ the time at which it would fit if nothing else started.
+ * 2. From that time on, it is _overtaken_. If it still does not fit, it takes the _turn_: it pauses
+ *    a second counter name, in the client and in the limit's store, until just after it would fit.
+ *    Messages that are not overtaken wait for that pause.
  * 3. Under a backlog, small messages are overtaken too, and would pass a _large_ one forever. So a
- *    large message also takes the _large turn_, a third name, which they wait for once.
+ *    large message also takes the _large turn_, by pausing a third name. An overtaken small message
+ *    waits for that pause, but only for a limited time, its _patience_.
  *
- * `Standing` lists the states of a message, and the turn that each waits for.
- *
- * A turn is a lease that each try renews, so it soon ends if its message is cancelled or its worker
- * stops. Promises are kept by message id, so they outlast a requeue.
+ * A turn is a lease that each try renews, so it soon expires if its message is cancelled or its
+ * worker stops. Promises are kept by message id, so they survive a requeue.
  *
  * @module
  */
@@ -30,24 +29,24 @@ import type { SlidingWindows } from "./sliding_window.ts";
 const TURN_LEASE_MS = 60_000;
 const RENEW_TURN_MS = 30_000;
 
-/** A turn outlasts its message's wait by this part of the period, so that the message is first. */
+/** A turn outlasts its message's wait by this part of a period, so that the message goes first. */
 const GRACE = { fraction: 0.01, minMs: 20, maxMs: 1_000 } as const;
 
-/** How long a message waits for another's turn. A turn needs up to one whole period. */
+/** How long a message waits for other messages' turns. One turn can take a whole period. */
 const PERIODS_BEHIND_A_TURN = 1.25;
 
-/** The latest promise to a large message, so that it starts within two periods, turn included. */
+/** Caps the time promised to a large message, so that it starts within two periods in all. */
 const MAX_PERIODS_BEFORE_LARGE_TURN = 0.75;
 
 /**
- * A cost above this part of `max` is _large_. A worker holds no more than that in ordinary messages,
- * because they can all be overtaken, and would then pass a large message that has the turn.
+ * A cost above this part of `max` is _large_. It also caps the total cost of the ordinary messages
+ * in a worker, because they could all be overtaken, and then pass a large message's turn.
  */
 export const LARGE_FRACTION = 0.1;
 
-/** A message is _costly_ above this multiple of the mean, in which the last cost has this weight. */
+/** A message is _costly_ above this multiple of `meanCost`. */
 const COSTLY_FACTOR = 2;
-const MEAN_WEIGHT = 1 / 8;
+const LATEST_COST_WEIGHT = 1 / 8;
 
 const MAX_REMEMBERED = 10_000;
 
@@ -55,7 +54,8 @@ const MAX_REMEMBERED = 10_000;
  * A message's state under one counter.
  *
  * - `ordinary`: not refused, or its promised time is still to come. It waits for the turn.
- * - `yielding`: overtaken and small. It waits for the large turn, until its patience runs out.
+ * - `yielding`: overtaken and small. It waits for large turns, which could follow each other
+ *   forever, until its patience runs out.
  * - `insisting`: overtaken, and large or out of patience. It waits for no turn in the store.
  *
  * In the last two states, it also waits for a large message of this queue with an older promise.
@@ -67,7 +67,7 @@ interface PromisedStart {
   atMs: number;
   /** When the message first took the turn, or when `isDueForCheck` last returned true. */
   checkedAtMs?: number;
-  /** When its patience with large turns runs out, which could follow each other. Set by the first. */
+  /** When its patience runs out. Set when a turn first refuses the overtaken message. */
   yieldsUntilMs?: number;
 }
 
@@ -87,7 +87,7 @@ export class CostTurns {
   readonly #clock: Clock;
   readonly #store: SharedLimit | undefined;
   readonly #promises: Map<string, PromisedStart> = new BoundedMap(MAX_REMEMBERED);
-  /** By name, the oldest large message that has the turn. Even overtaken ones wait for it here. */
+  /** By counter name, the large turn with the oldest promise. Later promises wait for it. */
   readonly #largeTurns: Map<string, LargeTurn> = new BoundedMap(MAX_REMEMBERED);
   readonly #inMean: WeakSet<ActiveDelivery> = new WeakSet();
   /** Until then, the queue receives nothing, because not even an ordinary message would fit. */
@@ -103,7 +103,7 @@ export class CostTurns {
     this.#store = store;
   }
 
-  /** Converts the limit's room to messages. It allows at least one, which may be free. */
+  /** Converts the limit's room to messages. An open queue gets at least one: it may cost 0. */
   allowance(room: number): Pick<RateLimitGrant, "left" | "waitMs"> {
     const nowMs = this.#clock.elapsed();
     let opensAtMs = this.#closedUntilMs ?? nowMs;
@@ -114,7 +114,7 @@ export class CostTurns {
     return { left: Math.max(1, Math.floor(room / this.meanCost)), waitMs: 0 };
   }
 
-  /** The number of messages that the worker may hold before it knows whether they fit. */
+  /** The maximum number of messages that the worker may hold before it knows whether they fit. */
   get maxUnasked(): number {
     return Math.max(1, Math.floor(LARGE_FRACTION * this.counter.limit.max / this.meanCost));
   }
@@ -127,7 +127,7 @@ export class CostTurns {
   /** Returns a delivery's cost, and adds it to the mean the first time. */
   weigh(active: ActiveDelivery): number {
     const cost = costOf(this.counter, active);
-    if (!this.#inMean.has(active)) this.meanCost += (cost - this.meanCost) * MEAN_WEIGHT;
+    if (!this.#inMean.has(active)) this.meanCost += (cost - this.meanCost) * LATEST_COST_WEIGHT;
     this.#inMean.add(active);
     return cost;
   }
@@ -149,8 +149,8 @@ export class CostTurns {
   }
 
   /**
-   * Returns true if a delivery ignores the claims of higher queues, which are waiting for its turn.
-   * Only the holder of the large turn does, or a whole backlog could pass those queues.
+   * Returns true if a delivery may ignore the claims of the higher queues in `priority`, because
+   * they are waiting for its turn. Only the large turn's holder may, or a whole backlog could pass.
    */
   ignoresClaims(active: ActiveDelivery): boolean {
     if (!this.#isLarge(active) || !this.#isOvertaken(active)) return false;
@@ -163,7 +163,7 @@ export class CostTurns {
     return this.#promiseOf(active) !== undefined && this.#isLarge(active);
   }
 
-  /** Returns true once for each renewal of a delivery's turn, so that it can check for a cancel. */
+  /** Returns true if a turn's holder is due to check for a cancel, and restarts the interval. */
   isDueForCheck(active: ActiveDelivery): boolean {
     const promise = this.#promiseOf(active);
     const nowMs = this.#clock.elapsed();
@@ -179,12 +179,11 @@ export class CostTurns {
     return this.#isLarge(active) || this.#patienceMs(active) <= 0 ? "insisting" : "yielding";
   }
 
-  /** Returns how much longer an overtaken delivery would wait for large turns. */
   #patienceMs(active: ActiveDelivery): number {
     return (this.#promiseOf(active)!.yieldsUntilMs ?? Infinity) - this.#clock.elapsed();
   }
 
-  /** Returns the name of the turn that holds a delivery back while it is paused, if there is one. */
+  /** Returns the name of the turn that a delivery must wait for, if that turn is taken. */
   turnAheadOf(active: ActiveDelivery, name: string): string | undefined {
     const standing = this.#standingOf(active);
     if (standing === "insisting") return undefined;
@@ -215,22 +214,22 @@ export class CostTurns {
   /** Refuses a delivery because another message has the turn for `waitMs`. */
   refuseForTurn(active: ActiveDelivery, name: string, waitMs: number): Refusal {
     const patienceMs = PERIODS_BEHIND_A_TURN * this.counter.limit.perMs;
-    const promise = this.#promiseOf(active) ?? this.#promise(active, patienceMs);
+    const promise = this.#promiseOf(active) ?? this.#addPromise(active, patienceMs);
     const nowMs = this.#clock.elapsed();
     if (promise.atMs <= nowMs) promise.yieldsUntilMs ??= nowMs + patienceMs;
-    return this.#refusal(active, name, waitMs, promise);
+    return this.#refuse(active, name, waitMs, promise);
   }
 
   /** Refuses a delivery whose cost fits only after `waitMs`. If overtaken, it takes the turn. */
   refuseForRoom(active: ActiveDelivery, name: string, waitMs: number): Refusal {
     const nowMs = this.#clock.elapsed();
-    const promise = this.#promiseOf(active) ?? this.#promise(active, waitMs);
+    const promise = this.#promiseOf(active) ?? this.#addPromise(active, waitMs);
     if (promise.atMs <= nowMs) this.#takeTurn(active, name, waitMs, promise);
     promise.atMs = Math.min(promise.atMs, nowMs + waitMs);
-    return this.#refusal(active, name, waitMs, promise);
+    return this.#refuse(active, name, waitMs, promise);
   }
 
-  /** Called when a delivery has got its cost, or leaves the worker until a booked time. */
+  /** Called when a delivery is granted its cost, or is returned to the broker with a delay. */
   forget(active: ActiveDelivery): void {
     if (this.#promises.size > 0) this.#promises.delete(promiseKeyOf(this.counter, active));
   }
@@ -250,14 +249,14 @@ export class CostTurns {
       this.#largeTurns.set(name, { promise, promisedAtMs: promise.atMs, untilMs });
     }
     for (const turnName of [turnNameOf(name), ...isLarge ? [largeTurnNameOf(name)] : []]) {
-      // The grace covers an extension this small, so it is not worth a call.
+      // Skip a small extension: the grace already covers it, so it is not worth a store call.
       if (forMs - this.#windows.pausedMs(turnName, nowMs) < graceMs / 2) continue;
       this.#windows.pause(turnName, untilMs);
       this.#store?.pause(turnName, forMs);
     }
   }
 
-  #refusal(active: ActiveDelivery, name: string, waitMs: number, promise: PromisedStart): Refusal {
+  #refuse(active: ActiveDelivery, name: string, waitMs: number, promise: PromisedStart): Refusal {
     const { limit } = this.counter;
     const nowMs = this.#clock.elapsed();
     const cost = costOf(this.counter, active);
@@ -282,7 +281,7 @@ export class CostTurns {
     return this.#promises.get(promiseKeyOf(this.counter, active));
   }
 
-  #promise(active: ActiveDelivery, afterMs: number): PromisedStart {
+  #addPromise(active: ActiveDelivery, afterMs: number): PromisedStart {
     const { perMs } = this.counter.limit;
     const latestMs = this.#isLarge(active) ? MAX_PERIODS_BEFORE_LARGE_TURN * perMs : Infinity;
     const promise = { atMs: this.#clock.elapsed() + Math.min(afterMs, latestMs) };
@@ -291,7 +290,7 @@ export class CostTurns {
   }
 }
 
-/** It has the form of a key's claim, but no queue has the empty name. */
+/** This has the form of a key's claim (`<queue>><counter>`), but no queue's name is empty. */
 function turnNameOf(counterName: string): string {
   return `>${counterName}`;
 }

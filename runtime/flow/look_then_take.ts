@@ -1,11 +1,12 @@
 /**
- * Decides on a booking with `take` alone: for a custom store, or limits in different stores. A
- * refusal then wastes the grants before it. To keep that rare and cheap:
+ * Decides a booking (`bookings.ts`) with one `take` per window, for a custom store or for limits in
+ * different stores. If a window refuses, the starts already taken are wasted. To limit that waste:
  *
- * 1. Look at the guards, and at each window that may refuse after another has granted.
+ * 1. _Look_ (read without taking) at the guards, and at each window that may refuse after another
+ *    has granted.
  * 2. Choose the deliveries that fit into all their windows.
- * 3. Take for those, from the shortest period first, because it regains a wasted start soonest.
- * 4. Keep the grants that a key has wasted for the next messages (`spare_starts.ts`).
+ * 3. Take their starts, shortest period first, because that window regains a wasted start soonest.
+ * 4. If a keyed limit still refuses, keep the wasted starts for later messages (`spare_starts.ts`).
  *
  * @module
  */
@@ -17,15 +18,14 @@ import type { Room } from "./shared_limit.ts";
 /** One window during one booking. */
 interface Account extends Pick<Charge, "counter" | "name" | "shareMax"> {
   readonly charges: Map<Candidate, Charge>;
-  /** What the chosen deliveries leave. Infinity if the window has not been looked at. */
+  /** The starts left after the chosen deliveries. Infinity if the window was not looked at. */
   room: number;
-  /** The starts that the booking has taken. */
   taken: number;
-  /** The store's answers since the last take, by the size class of the cost that was asked for. */
+  /** The store's answers since the last take, by `sizeClassOf` the cost. */
   readonly looks: Map<number, Promise<Room>>;
 }
 
-/** Sets the obstacles of the candidates that may not start, and counts the others. */
+/** Sets `obstacle` on the candidates that may not start, and charges the others. */
 export async function lookThenTake(candidates: readonly Candidate[]): Promise<void> {
   const accountOf = openAccounts(candidates);
   const accounts = [...new Set(accountOf.values())].sort(byPeriod);
@@ -33,16 +33,16 @@ export async function lookThenTake(candidates: readonly Candidate[]): Promise<vo
     account.shareMax === undefined && lowestCostOf(account) > 0
   );
   await Promise.all(accounts.filter((account) => needsLook(account, quotas[0])).map(look));
-  // Workers that ask together must agree on the order, or each could drain another window, and none
-  // could start. So within a period the fullest goes first, as they all see it.
-  quotas.sort((a, b) => byPeriod(a, b) || usedShareOf(b) - usedShareOf(a));
+  // Concurrent workers must take in the same order, or each could drain a different window, and
+  // none could start. So among equal periods, they all take from the fullest window first.
+  quotas.sort((a, b) => byPeriod(a, b) || fullnessOf(b) - fullnessOf(a));
   for (const candidate of candidates) {
     const { charges, follows } = candidate;
-    const lacking = charges.find((charge) =>
+    const unfitting = charges.find((charge) =>
       accountOf.get(charge)!.room < Math.max(1, charge.cost)
     );
     candidate.obstacle = follows.find(({ obstacle }) => obstacle)?.obstacle ??
-      (lacking ? obstacleOf(accountOf.get(lacking)!, lacking) : candidate.obstacle);
+      (unfitting ? obstacleOf(accountOf.get(unfitting)!, unfitting) : candidate.obstacle);
     for (const charge of candidate.obstacle ? [] : charges) {
       accountOf.get(charge)!.room -= charge.cost;
     }
@@ -51,15 +51,15 @@ export async function lookThenTake(candidates: readonly Candidate[]): Promise<vo
     await Promise.all(sameLimit.map(takeFrom));
   }
   for (const candidate of candidates) {
-    // A grant may have waited here for a failing store's timeout, and belong to an earlier period.
+    // Refuse if a store is failing: while its call timed out, the other grants may have expired.
     const failing = candidate.charges.find(({ counter }) => counter.store.failure);
     if (failing) candidate.obstacle = { charge: failing, waitMs: () => 0 };
   }
   for (const account of accounts) {
     const { counter: { store }, name, shareMax, taken } = account;
-    const usedCount = totalOf(dueOf(account));
+    const usedCount = totalOf(payableOf(account));
     if (taken > usedCount) store.spares?.keep(taken - usedCount);
-    // A share is not worth delaying or wasting a grant, so it is only counted, and afterwards.
+    // Count a share window last, and without a limit, so that it never delays or wastes a grant.
     if (shareMax && usedCount > 0) {
       void store.take(name, { count: usedCount, max: UNREACHABLE_MAX });
     }
@@ -82,7 +82,7 @@ function openAccounts(candidates: readonly Candidate[]): Map<Charge, Account> {
   return accountOf;
 }
 
-/** @param first The first window to be taken from. Its limit's refusal wastes nothing. */
+/** @param first The window that is taken from first. A refusal by its limit wastes nothing. */
 function needsLook({ counter, charges, shareMax }: Account, first: Account | undefined): boolean {
   const [charge] = charges.values();
   if (charge!.cost === 0) return true;
@@ -129,9 +129,9 @@ function obstacleOf(account: Account, charge: Charge): Obstacle {
 
 async function takeFrom(account: Account): Promise<void> {
   const { counter: { store, turns }, name, looks } = account;
-  const due = dueOf(account);
-  if (due.length === 0) return;
-  const total = totalOf(due);
+  const payable = payableOf(account);
+  if (payable.length === 0) return;
+  const total = totalOf(payable);
   // A limit without a cost, and a custom store that ignores `whole`, may grant only a part.
   const fromStore = async (count: number): Promise<number> =>
     store.remainingWaitMs(name) > 0
@@ -140,18 +140,18 @@ async function takeFrom(account: Account): Promise<void> {
   account.taken = await (store.spares?.take(total, fromStore) ?? fromStore(total));
   looks.clear();
   let room = account.taken;
-  for (const [candidate, charge] of due) {
+  for (const [candidate, charge] of payable) {
     if (charge.cost <= room) room -= charge.cost;
     else candidate.obstacle = obstacleOf(account, charge);
   }
 }
 
-function dueOf({ charges }: Account): [Candidate, Charge][] {
+function payableOf({ charges }: Account): [Candidate, Charge][] {
   return [...charges].filter(([{ obstacle, onlyLooks }]) => !obstacle && !onlyLooks);
 }
 
-function totalOf(due: readonly [Candidate, Charge][]): number {
-  return due.reduce((sum, [, { cost }]) => sum + cost, 0);
+function totalOf(payable: readonly [Candidate, Charge][]): number {
+  return payable.reduce((sum, [, { cost }]) => sum + cost, 0);
 }
 
 function lowestCostOf({ charges }: Account): number {
@@ -162,8 +162,11 @@ function byPeriod(a: Account, b: Account): number {
   return a.counter.limit.perMs - b.counter.limit.perMs;
 }
 
-/** A window without a look counts as full unless it is ample, because it must then go first. */
-function usedShareOf({ counter, room, charges }: Account): number {
+/**
+ * Returns the used fraction. Without a look, an ample window counts as empty. Any other counts as
+ * full, because `needsLook` has assumed that it is taken from first.
+ */
+function fullnessOf({ counter, room, charges }: Account): number {
   const [charge] = charges.values();
   return room === Infinity ? Number(!isAmple(charge!)) : 1 - room / counter.limit.max;
 }

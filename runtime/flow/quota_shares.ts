@@ -1,10 +1,11 @@
 /**
  * Divides a shared quota by the weights of `priority`, among the queues of all workers.
  *
- * 1. A queue that lacks starts pauses its yield limit (`priority/rate_claim.ts`). That is a guard for
- *    the other queues, which remember the pause, and book again without the guard.
- * 2. Each start also counts in its queue's _share window_. While other queues' pauses last, that
- *    window's `max` is the queue's part of the capacity. Otherwise it is unreachable.
+ * 1. A queue that is short of starts signals it by pausing its _yield limit_ (`rate_claim.ts`). The
+ *    other queues read that limit as a guard (`charges.ts`). If it refuses, they remember the pause
+ *    and book again without the guard.
+ * 2. Each start also counts in its queue's _share window_. While other queues signal, that window's
+ *    `max` is this queue's weighted part of the capacity. Otherwise the window has no limit.
  *
  * All this is skipped while the quota is plentiful, because it costs a custom store further calls.
  *
@@ -16,7 +17,6 @@ import { UNREACHABLE_MAX, yieldLimitFor } from "../api/queue_options.ts";
 import type { Charge, SharedCounter } from "./charges.ts";
 import { counterNameOf, type Refusal } from "./counters.ts";
 
-/** One weighted queue's share. */
 export class QuotaShares {
   /** The shared limits without a key. The first gives the share its store and its period. */
   readonly #counters: readonly SharedCounter[];
@@ -47,7 +47,7 @@ export class QuotaShares {
     this.#allStartsName = nameOf(">starts");
   }
 
-  /** How long the queue has used up its share; 0 or less if it has not. */
+  /** How much longer the queue's share stays used up; 0 or less if it is not. */
   get waitMs(): number {
     return this.#waitsUntilMs - this.#clock.elapsed();
   }
@@ -62,7 +62,7 @@ export class QuotaShares {
     const counter = this.#counters[0]!;
     const { limit, store } = counter;
     const refuse = (waitMs: number): Refusal => ({ limit, name: this.#shareName, waitMs });
-    const plain = { counter, cost: 1, shareMax: UNREACHABLE_MAX, knownWaitMs: 0, refuse };
+    const base = { counter, cost: 1, shareMax: UNREACHABLE_MAX, knownWaitMs: 0, refuse };
     const charges: Charge[] = [];
     let totalWeight = this.#weight;
     let firstPauseMs = Infinity;
@@ -71,7 +71,7 @@ export class QuotaShares {
       if (pausedMs > 0) {
         totalWeight += weight;
         firstPauseMs = Math.min(firstPauseMs, pausedMs);
-      } else if (includesGuards) charges.push({ ...plain, name, cost: 0 });
+      } else if (includesGuards) charges.push({ ...base, name, cost: 0 });
     }
     const samePeriod = this.#counters.filter((other) => other.limit.perMs === limit.perMs);
     const capacity = Math.min(
@@ -79,18 +79,18 @@ export class QuotaShares {
       ...samePeriod.map((other) => this.#capacityOf(other)),
     );
     charges.push({
-      ...plain,
+      ...base,
       name: this.#shareName,
       ...firstPauseMs < Infinity && { shareMax: Math.ceil(capacity * this.#weight / totalWeight) },
       knownWaitMs: this.waitMs,
       refuse: (waitMs: number): Refusal => {
-        // The share grows when a pause ends.
+        // Wait only until the first of the other queues' pauses expires, as the share then grows.
         this.#waitsUntilMs = this.#clock.elapsed() + Math.min(waitMs, firstPauseMs);
         return refuse(Math.min(waitMs, firstPauseMs));
       },
     });
     if (samePeriod.some(({ turns }) => turns)) {
-      charges.push({ ...plain, name: this.#allStartsName });
+      charges.push({ ...base, name: this.#allStartsName });
     }
     return charges;
   }

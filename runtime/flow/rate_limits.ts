@@ -14,9 +14,10 @@
  * 4. `reserve` sets its local starts aside, and its run begins.
  * 5. In the tick in which user code begins, the local starts are counted, so those limits are exact.
  *
- * A store never refunds a start. So step 3 moves to just before step 5 for a run that may not reach
- * user code (`postponeCharges`), and is repeated there if the grant has lapsed (`open_grants.ts`).
- * A grant whose message a keyed limit then refuses may serve the next message (`spare_starts.ts`).
+ * A store never refunds a start. So if a run may not reach user code, step 3 is postponed until
+ * just before step 5 (`postponeCharges`). Step 3 is also repeated there if the store's grant has
+ * expired (`open_grants.ts`). If one limit grants a start and a keyed limit then refuses the
+ * message, the next message may use that start (`spare_starts.ts`).
  *
  * User code includes the user's middleware. The exception is a duplicate that has waited for
  * another run of its message, which counts when its handler starts. A local limit counts a batch
@@ -50,14 +51,14 @@ import type { Capacity, NamedLimit, SlidingWindows } from "./sliding_window.ts";
 import type { RateLimitGrant } from "../api/rate_limit_store.ts";
 
 /**
- * How many runs `postponeCharges` affects. Charging late is not the default, because a run that is refused
- * that late must take its idempotency lock or read its job record a second time.
+ * How many runs `postponeCharges` affects. Charging late is not the default, because a run that is
+ * refused that late must take its idempotency lock or read its job record a second time.
  */
 const LATE_CHARGE_RUN_COUNT = 100;
 
 /**
- * A permit of a shared cap can take this long to reach another worker. A limit whose period is no
- * longer would lose starts meanwhile, so its waits are no reason to give a permit up.
+ * Passing a shared cap's permit to another worker can take this long. A limit with a period this
+ * short would lose starts meanwhile, so a worker keeps its permit during that limit's waits.
  */
 const SHORT_PERIOD_MS = 150;
 
@@ -116,12 +117,12 @@ export class RateLimits {
     if (weights && totals.length > 0) {
       this.#shares = new QuotaShares(queue, weights, totals, env.clock);
     }
-    // A cost that does not fit must be the reason for a refusal, or it would get no turn.
+    // Check the limits with a cost first, because only their refusals earn a message a turn.
     for (const counters of [this.#localCounters, this.#sharedCounters]) {
       counters.sort((a, b) => Number(!a.turns) - Number(!b.turns));
     }
     this.#sharedCounters.sort(keyedFirst);
-    // A message whose own key is full must not take the turn of a limit for all keys.
+    // Keyed limits go before even those, or a message whose key is full could block all keys.
     if (this.#turns.length > 0) this.#localCounters.sort(keyedFirst);
     this.#allCounters = [...this.#localCounters, ...this.#sharedCounters];
     const keyClaims = strictOrder && new KeyClaims(queue, strictOrder, windows, env.clock);
@@ -142,7 +143,6 @@ export class RateLimits {
     return this.#sharedCounters.length > 0;
   }
 
-  /** The current failure of a shared limit's store, if any. */
   get failure(): SharedLimit["failure"] {
     return this.#sharedCounters.find(({ store }) => store.failure)?.store.failure;
   }
@@ -157,12 +157,10 @@ export class RateLimits {
     return this.#shares !== undefined && this.#shares.waitMs > 0;
   }
 
-  /** Returns true if any of the limits counts this delivery. */
   appliesTo(active: ActiveDelivery): boolean {
     return this.#allCounters.some((counter) => counterNameFor(counter, active) !== undefined);
   }
 
-  /** Returns the names under which the limits count this delivery. */
   counterNamesOf(active: ActiveDelivery): string[] {
     return this.#allCounters.flatMap((counter) => counterNameFor(counter, active) ?? []);
   }
@@ -207,7 +205,7 @@ export class RateLimits {
     return { left, waitMs };
   }
 
-  /** Returns how many messages the worker may hold for which it has yet to ask. A batch may fill. */
+  /** Returns how many unchecked messages the worker may hold. Costs never cap it below a batch. */
   receivable(batchSize: number): number {
     let { left } = this.allowance();
     for (const { counter, maxUnasked } of this.#turns) {
@@ -221,12 +219,11 @@ export class RateLimits {
     return this.#turns.find(({ counter }) => counter.limit === limit)?.meanCost ?? 1;
   }
 
-  /** Returns true if other messages are held back, or are about to be, until this delivery's cost fits. */
+  /** Returns true if a delivery has taken a limit's turn (`cost_turns.ts`), or is about to. */
   hasTakenTurn(active: ActiveDelivery): boolean {
     return this.#turns.some((turns) => turns.hasTakenTurn(active));
   }
 
-  /** Returns true if a delivery need not yield to the higher queues of `priority`. */
   #ignoresClaims(active: ActiveDelivery): boolean {
     return this.#turns.some((turns) => turns.ignoresClaims(active));
   }
@@ -236,7 +233,6 @@ export class RateLimits {
     return this.#turns.some((turns) => turns.awaitsTurn(active));
   }
 
-  /** Called when a delivery leaves the worker until a booked time. */
   forgetPromises(active: ActiveDelivery): void {
     for (const turns of this.#turns) turns.forget(active);
   }
@@ -260,7 +256,7 @@ export class RateLimits {
     return waitMs;
   }
 
-  /** How long a limit of this client alone admits no start, although other workers may have some. */
+  /** How long a keyless local limit stays full. Other workers may still have starts left. */
   get exhaustedLocallyMs(): number {
     let exhaustedMs = 0;
     for (const { limit, name } of this.#localCounters) {
@@ -285,8 +281,8 @@ export class RateLimits {
   /**
    * Returns the deliveries that the local limits and the key pauses allow. It counts nothing.
    *
-   * @param hasGrants True once the shared limits have granted the starts, which a higher queue's
-   *   claim would then only waste.
+   * @param hasGrants True once the shared limits have granted the starts. Higher queues' claims are
+   *   then ignored, because a refusal would only waste those starts.
    */
   filterByLocalLimits(
     deliveries: readonly ActiveDelivery[],
@@ -315,7 +311,10 @@ export class RateLimits {
     return refused.size === 0 ? deliveries : deliveries.filter((active) => !refused.has(active));
   }
 
-  /** A job that holds up others runs as far as the user's code now and then, to notice a cancel. */
+  /**
+   * A job that has the turn blocks others, so it periodically runs up to user code, uncharged, to
+   * notice a cancel. Marks such a run if one is due, and returns true while it is marked.
+   */
   #checksForCancel(active: ActiveDelivery): boolean {
     if (!active.placement.mayBeCancelled) return false;
     const isDue = this.#localCounters.some(({ turns }) => turns?.isDueForCheck(active));
@@ -323,12 +322,12 @@ export class RateLimits {
     return this.#cancelChecks.has(active);
   }
 
-  /** Returns true if a run was admitted only to notice a cancel, and so must stop before user code. */
+  /** Clears a cancel check. Returns true if the run was one, and so must stop before user code. */
   endCancelCheck(active: ActiveDelivery): boolean {
     return this.#cancelChecks.delete(active);
   }
 
-  /** Refuses those of a name's deliveries that do not fit into a local limit now. */
+  /** Refuses the deliveries of one counter name that do not fit into a local limit now. */
   #refuseUnfitting(
     counter: LocalCounter,
     name: string,
@@ -343,8 +342,8 @@ export class RateLimits {
       if (turnMs > 0) onRefused(active, turns!.refuseForTurn(active, name, turnMs));
       else if (cost <= left) left -= cost;
       else if (turns) onRefused(active, this.#refusalOfCost(counter, name, active));
-      // If the rest of the group takes the last starts, `waitMs` is still 0. The next try then
-      // finds the real wait.
+      // If earlier members of the group took the last starts, `waitMs` is still 0. The next try
+      // then finds the real wait.
       else onRefused(active, { limit, name, waitMs, undecided });
     }
   }
@@ -356,7 +355,7 @@ export class RateLimits {
     const lowered = { count: 0, max: limit.max - cost + 1, perMs: limit.perMs };
     const { left, waitMs } = this.#windows.take(name, lowered, this.#env.clock.elapsed());
     if (left === 0) return turns!.refuseForRoom(active, name, waitMs);
-    // Only starts that are not counted yet are in the way, so the next try finds the real wait.
+    // The cost is blocked only by starts not yet counted, so the next try finds the real wait.
     const { undecided } = this.#localCapacity(lowered, name);
     return { limit, name, waitMs: 0, undecided, cost };
   }
@@ -442,7 +441,7 @@ function keyedFirst(a: Counter, b: Counter): number {
   return Number(!a.limit.key) - Number(!b.limit.key);
 }
 
-/** Returns true for a limit of all keys that is asked before a shared limit with a key. */
+/** Returns true for a keyless limit that is charged before a shared keyed one of longer period. */
 function precedesSharedKeyLimit(
   limit: RateLimitOptions,
   options: readonly RateLimitOptions[],

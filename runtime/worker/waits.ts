@@ -45,7 +45,7 @@ export function describeWaits(
   return Object.keys(waits).length > 0 ? { held: backlog.size, ...waits } : undefined;
 }
 
-/** Counts the messages that wait for a permit behind others of their key, and so ask for none yet. */
+/** Counts the messages that have not requested a permit yet, because their key is at its cap. */
 export function countQueuedForPermits({ env, manager }: WorkerParts): number {
   const cap = env.flow.shared?.perKey;
   if (cap === undefined) return 0;
@@ -85,8 +85,8 @@ function keyLoads({ env: { flow }, manager }: WorkerParts, lineCounts: LineCount
 }
 
 /**
- * A key may be personal data, so it is reported only if it may explain a wait. Under a shared cap or
- * `fair`, the messages that wait for a running handler may be outside this worker.
+ * A key may be personal data, so it is reported only if it may explain a wait. A key that only runs
+ * here can qualify, because under a shared cap or `fair` its waiting messages may be elsewhere.
  */
 function mayExplainWait({ running, waiting, inLine = 0, cap, isShared }: KeyLoad): boolean {
   return waiting + inLine > 0 || (isShared ? running > 0 : cap > 1 && running >= cap);
@@ -105,11 +105,12 @@ function reachedLimits({ env, manager, gate: { limits } }: WorkerParts): Reached
     if (!isYieldLimit(limit)) return [{ ...describeLimit(limit, env.flow), cost, key }];
     usedUp.push(limit);
   } else if (manager.load().obstacle === "rateLimit") {
-    // A worker receives nothing while a limit without a key is used up, so nothing is refused.
+    // While a keyless limit is full, the worker receives nothing, so there is no refusal to read.
     limits.allowance((limit) => usedUp.push(limit));
   }
   const ownLimits = usedUp.filter((limit) => !isYieldLimit(limit));
-  // A queue that yields to another in `priority` cannot tell which shared limit that queue lacks.
+  // A queue that yields to another in `priority` cannot tell which shared limit that queue waits
+  // for, so it reports all those without a key.
   const onlyYields = ownLimits.length === 0 && (usedUp.length > 0 || limits.waitsForShare);
   return (onlyYields ? limits.options.filter(isSharedByAllKeys) : ownLimits)
     .map((limit) => describeLimit(limit, env.flow));

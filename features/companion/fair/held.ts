@@ -17,7 +17,7 @@ import type { Rounds } from "./rounds.ts";
 
 /** A received message that is waiting in the buffer, or is being moved. */
 export interface HeldMessage extends IncomingMessage {
-  /** True if this worker has released the message, so that it has waited for its turn. */
+  /** True if this worker has just released the message from the line, where it awaited its turn. */
   readonly hasHadTurn: boolean;
   /** False if a copy in the line would lose information, such as the message's crash count. */
   readonly isMovable: boolean;
@@ -81,7 +81,7 @@ export class HeldBuffer {
     this.addToWaiting(messages);
   }
 
-  /** Removes up to `max` messages for the worker. With `room`, it skips keys that have no room. */
+  /** Removes up to `max` messages for the worker. With `room`, it filters them with `tryAdmit`. */
   take(max: number, room: KeyRoom | undefined): HeldMessage[] {
     const taken: HeldMessage[] = [];
     for (const message of this.#waiting) {

@@ -2,7 +2,7 @@
  * Counts each key's entries at the head of a fair queue's stored backlog (its _line_), for the
  * status report of a worker whose keys have a cap.
  *
- * The reports drive the counting, and not the subscription, because a queue in `priority`
+ * Each report calls `poll`. Counting is not tied to the subscription, because a queue in `priority`
  * unsubscribes whenever other queues use the handler slots.
  *
  * @module
@@ -15,7 +15,6 @@ import { keyOfEntry } from "./picker.ts";
 
 const COUNT_INTERVAL_MS = 10_000;
 
-/** Counts for one worker. */
 export class LineCounter {
   readonly #parts: LineParts;
   readonly #line: Line;

@@ -5,8 +5,8 @@
  *
  * - The _shared_ counter is raised at each redelivery, so it counts crashes that any message in the
  *   worker may have caused.
- * - The _solo_ counter is raised when the message runs alone. It is 1 for a suspect, plus its
- *   crashes while alone.
+ * - The _solo_ counter is raised while the message runs alone. After a crash there, it holds the
+ *   number of such crashes, plus 1 for being a suspect.
  *
  * A requeue undoes both increments, so only a worker that dies leaves them raised. A first delivery
  * costs no store call.
@@ -64,7 +64,8 @@ export class CrashCounts {
       const key = keys[i]!;
       const sharedCount = values[2 * i] ?? 0;
       const soloCount = values[2 * i + 1] ?? 0;
-      // Identical bodies share counters. Neither this delivery nor an unsettled twin is a crash.
+      // Messages with identical bodies (twins) share counters. The increments of this delivery and
+      // of unsettled twins are not crashes.
       const twins = [...this.#countersByDelivery.values()].filter((other) => other.key === key);
       const sharedCrashes = sharedCount - 1 - twins.length;
       const crashes = Math.max(soloCount, sharedCrashes >= MIN_SUSPECT_CRASHES ? 1 : 0);

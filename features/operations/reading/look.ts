@@ -97,11 +97,11 @@ export interface ScanOptions extends Omit<Look, "where"> {
   readonly after?: string | undefined;
   /** Set if the caller will probably stop early, so that requeueing may replace republishing. */
   readonly shortPass?: ShortPass | undefined;
-  /** Called if the scan saw fewer messages than it first counted, even if others removed them. */
+  /** Called if the scan saw fewer messages than it first counted, even if they are now gone. */
   readonly onMissing?: (() => void) | undefined;
 }
 
-/** For a peek without side effects. Large, as a batch's timeout costs as much as ten messages. */
+/** For a peek without side effects. Each batch's timeout costs as much as reading ten messages. */
 const PEEK_BATCH_SIZE = 250;
 
 /**
@@ -185,7 +185,7 @@ export async function countHiddenDelayed(
 }
 
 /** Counts the queue's workers, if the broker leaves their messages out of its counts. */
-async function hiddenWorkersOf(bq: BabelQueue, source: Source, stop: AbortSignal): Promise<number> {
+async function countWorkers(bq: BabelQueue, source: Source, stop: AbortSignal): Promise<number> {
   const { forLooks, forTools } = bq.transport;
   if (!forLooks?.countHidesInFlight) return 0;
   return (await tryOptionalQuery(bq, stop, async () => await forTools?.useOf?.(source.queue)))
@@ -241,8 +241,8 @@ export async function* scanBroker(
   try {
     await source.connect();
     await source.lock(); // Waits for a lock against other operators, if the broker needs one.
-    // If no count includes the messages that workers hold, only the workers can be reported.
-    const workerCount = onUnsure ? await hiddenWorkersOf(bq, source, signal) : 0;
+    // If the broker does not count the messages that workers hold, report the number of workers.
+    const workerCount = onUnsure ? await countWorkers(bq, source, signal) : 0;
     if (workerCount > 0) await onUnsure!(workerCount);
     const reportsMissing = onMissing || (onUnseen && mayMissHeld(bq.transport));
     const expectedCount = reportsMissing && after === undefined ? await countExpected(source) : 0;
@@ -308,8 +308,8 @@ export async function* scanMatching(
 /**
  * Emits the filter's warnings, such as that a field looked encrypted, if the search found nothing.
  * They are suppressed after any match, because they can be false alarms: a checksum also looks like
- * ciphertext. A cursor (`after`) implies a match on an earlier page. A mistyped exception is
- * always reported.
+ * ciphertext. A cursor (`after`) implies a match on an earlier page. A negated term that seems
+ * mistyped is always reported.
  */
 export function explainNoMatch(bq: BabelQueue, selection: Selection, after?: string): void {
   const nearMiss = selection.nearMiss();

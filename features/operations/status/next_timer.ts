@@ -1,6 +1,6 @@
 /**
- * Recognizes a _parent_ job among a queue's timers. It waits for other jobs, its _parts_, as a timer
- * that is due at their deadline. That time says nothing about when the parent will run.
+ * Recognizes a _parent_ job among a queue's timers. While a parent waits for its child jobs (its
+ * _parts_), it is stored as a timer that is due at their deadline. That is not when it will run.
  *
  * @module
  */
@@ -21,8 +21,8 @@ export async function isParentNext(
   const [timer] = await Array.fromAsync(scanTimers(bq, queue, { max: 1 }));
   const seed = timer?.stored.dueAtMs === nextDueAtMs ? seedIn(timer.meta) : undefined;
   if (seed === undefined) return false;
-  // The message keeps its seed after the parts have ended, when it may wait for a retry or its own
-  // delay. Only the job's record can tell, and these credentials may not be allowed to read it.
+  // Every parent's message has a seed, even if its parts have ended and it awaits a retry or its
+  // own delay. Only the job's record can tell, and these credentials may not allow reading it.
   const records = readRecords(new Records(await linkOf(bq)), [timer!.id]);
   const [found] = await Array.fromAsync(records).catch(() => []);
   const { state, group } = found?.[1] ?? {};

@@ -24,7 +24,7 @@ export async function misnamedQueueGaps(erasure: Erasure): Promise<ErasureGap[]>
   const timerQueues = records ? await (await companionAdmin(bq)).queues() : [];
   const survey = new Survey(bq, signal, timerQueues);
   const gaps: ErasureGap[] = [];
-  let unnamedQueues: string[] | undefined;
+  let otherQueues: string[] | undefined;
   for (const queue of new Set(queues)) {
     const { absenceText, isMissing } = await survey.checkQueue(queue);
     if (absenceText === undefined) continue;
@@ -34,9 +34,9 @@ export async function misnamedQueueGaps(erasure: Erasure): Promise<ErasureGap[]>
       gaps.push(queueGap(queue, "hidden", "the broker has no such queue", nextStep + hint));
     } else if (removesInPlace(bq.transport)) {
       // On Redis an empty queue has no key, so only data under a similar name shows a mistake.
-      unnamedQueues ??= [...timerQueues, ...await listQueues(erasure)]
+      otherQueues ??= [...timerQueues, ...await listQueues(erasure)]
         .filter((name) => !queues.includes(name));
-      const similarNames = unnamedQueues.filter((name) => nearest(queue, [name]) !== undefined);
+      const similarNames = otherQueues.filter((name) => nearest(queue, [name]) !== undefined);
       const similarName = await findQueueWithData(erasure, similarNames);
       if (similarName === undefined) continue;
       const text = `it is empty or misnamed, and the customer has data in '${similarName}'`;

@@ -9,6 +9,7 @@
  */
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { BabelQueue, memory, MemoryStore } from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
@@ -161,6 +162,23 @@ sceneTest("a job does not start if its cancel has returned before it had a slot"
 
   assert.deepEqual(late, []);
   assert.ok(scene.started.length < JOB_COUNT, "no cancel came in time");
+});
+
+sceneTest("a job does not inherit the async context that another has entered", async (scene) => {
+  const tenant = new AsyncLocalStorage<number>();
+  const inherited: number[] = [];
+  // A part has no extension in its `meta`, so the companion gives it no async context of its own.
+  const part = { message: JOB, data: { n: 0 }, queue: "default" };
+  await scene.far.publish(JOB, {}, { queue: "parents", after: Array(JOB_COUNT).fill(part) });
+  await scene.start((n) => {
+    if (tenant.getStore() !== undefined) inherited.push(n);
+    tenant.enterWith(n);
+    return scene.shortJob(n);
+  });
+  await scene.clock.advance(4_000);
+
+  assert.equal(scene.started.length, 2 * JOB_COUNT);
+  assert.equal(inherited.length, 0);
 });
 
 for (const canceller of ["near", "far"] as const) {

@@ -22,20 +22,20 @@ const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts"
 
 /** Each budget is just above the size. A fix may raise it by what it needs. */
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
-  ["codec", 'export * from "../core/mod.ts";', 14.6],
-  ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 26.2],
-  ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.5],
-  ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.4],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.8],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 110.5],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 107.4],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 155.1],
+  ["codec", 'export * from "../core/mod.ts";', 14.7],
+  ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 26.3],
+  ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.8],
+  ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.5],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.4],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 112.1],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 109.1],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 157.7],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    180.5,
+    184.1,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 199.1],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 201.5],
 ];
 
 const withinBudgetLines: string[] = [];

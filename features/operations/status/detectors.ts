@@ -413,7 +413,11 @@ export function keysOfCappedBacklog(live: readonly FoundWorker[]): KeyLoad[] {
   );
   const slots = slotsOf(live);
   const areOthersFew = othersInLine < Math.min(cappedCount, Math.max(MIN_BACKLOG_SIZE, slots));
-  return usableSlots < slots && areOthersFew ? cappedKeys : [];
+  // If the whole queue runs less than one key may, it waits for something else, such as a rate
+  // limit or the slots that another queue uses. A single key is often below its cap for a moment.
+  const running = live.reduce((sum, { runningCount }) => sum + runningCount, 0);
+  const mayReachCap = cappedKeys.some(({ cap, isAtCap }) => isAtCap || running >= cap);
+  return mayReachCap && usableSlots < slots && areOthersFew ? cappedKeys : [];
 }
 
 export function detectLateSchedule({ late }: Facts, state: QueueState): QueueStatus | undefined {

@@ -40,16 +40,20 @@ class Fleet implements AsyncDisposable {
   readonly #clients: BabelQueue[] = [];
   readonly tool: BabelQueue = this.#client();
 
-  async publish(count: number, customerOf: (index: number) => string): Promise<void> {
+  async publish(
+    count: number,
+    customerOf: (index: number) => string,
+    queue: string = "default",
+  ): Promise<void> {
     const customers = Array.from({ length: count }, (_, index) => customerOf(index));
     await this.tool.publishMany(
-      customers.map((customer) => ({ message: URN, data: { customer } })),
+      customers.map((customer) => ({ message: URN, queue, data: { customer } })),
     );
   }
 
-  start(concurrency: NonNullable<RunOptions["concurrency"]>): void {
+  start(concurrency: NonNullable<RunOptions["concurrency"]>, options: RunOptions = {}): void {
     for (const bq of [this.#client(), this.#client()]) {
-      void bq.handle(URN, () => this.clock.sleep(5 * SECOND)).run({ concurrency });
+      void bq.handle(URN, () => this.clock.sleep(5 * SECOND)).run({ ...options, concurrency });
     }
   }
 
@@ -128,6 +132,28 @@ for (
     assert.deepEqual([status.state, status.planned], ["fallingBehind", undefined]);
   });
 }
+
+test("a fair queue is short of workers if another queue uses its slots", async () => {
+  await using fleet = new Fleet();
+  await fleet.publish(300, () => "big");
+  await fleet.publish(600, (index) => `${index}`, "paid");
+  fleet.start({ ...SHARED_CAP, shared: { perKey: 6 } }, { priority: { paid: 9, default: 1 } });
+
+  const { status } = await fleet.readAfter(90);
+
+  assert.deepEqual([status.state, status.planned], ["fallingBehind", undefined]);
+});
+
+test("a key's cap is not blamed for a backlog that waits for a rate limit", async () => {
+  await using fleet = new Fleet();
+  await fleet.publish(300, () => "big");
+  fleet.start(SHARED_CAP, { rateLimit: { max: 2, perMs: 60 * SECOND, shared: true } });
+
+  const { status } = await fleet.readAfter(100);
+
+  assert.match(status.reason, /Messages wait for the rate limit/);
+  assert.doesNotMatch(status.reason, /at its cap/);
+});
 
 test("workers stop reading the line and reporting its key once it is empty", async () => {
   await using fleet = new Fleet();

@@ -6,7 +6,7 @@
  */
 
 import assert from "node:assert/strict";
-import { createTags, releasesIn } from "../../tools/release/tags.ts";
+import { createTags, findLastRelease, releasesIn } from "../../tools/release/tags.ts";
 import { root, run } from "../../tools/shell.ts";
 import { test } from "../fixtures/harness.ts";
 
@@ -74,9 +74,49 @@ test("createTags() creates no tag if a release's commit is missing", () =>
     assert.equal(await git("tag"), "");
   }));
 
-test("releasesIn() finds every heading of the project's changelog that names a commit", () => {
+/** Commits a `deno.json` for each version in turn, and returns the commits. */
+async function commitVersions(
+  folder: string,
+  git: (...args: string[]) => Promise<string>,
+  versions: string[],
+) {
+  const commits: string[] = [];
+  for (const [edit, version] of versions.entries()) {
+    await Deno.writeTextFile(`${folder}/deno.json`, JSON.stringify({ version, edit }, null, 2));
+    await git("add", "deno.json");
+    await git("commit", "-m", `Edit ${edit}`);
+    commits.push(await git("rev-parse", "HEAD"));
+  }
+  return commits;
+}
+
+test("createTags() tags the commit that sets the version if the heading names none", () =>
+  withRepository(async ({ folder, changelog, git }) => {
+    const [, release] = await commitVersions(folder, git, ["0.2.0", "0.3.0", "0.3.0", "0.4.0"]);
+    await createTags(`## 0.3.0, 2030-01-03\n${changelog}`, folder);
+    assert.equal(await git("rev-parse", "v0.3.0^{commit}"), release);
+  }));
+
+test("createTags() creates no tag if no commit sets a release's version", () =>
+  withRepository(async ({ folder, changelog, git }) => {
+    await assert.rejects(createTags(`## 0.3.0, 2030-01-03\n${changelog}`, folder), /0\.3\.0/);
+    assert.equal(await git("tag"), "");
+  }));
+
+test("findLastRelease() returns the newest release, except in that release's own commit", () =>
+  withRepository(async ({ folder, commits, changelog, git }) => {
+    const withRelease = `## 0.3.0, 2030-01-03\n${changelog}`;
+    const [commit] = await commitVersions(folder, git, ["0.3.0"]);
+    const inOwnCommit = await findLastRelease(withRelease, folder);
+    assert.deepEqual(inOwnCommit, { version: "0.2.0", commit: commits[1] });
+
+    await git("commit", "--allow-empty", "-m", "Later");
+    assert.deepEqual(await findLastRelease(withRelease, folder), { version: "0.3.0", commit });
+  }));
+
+test("releasesIn() finds every release of the project's changelog", () => {
   const changelog = Deno.readTextFileSync(`${root}CHANGELOG.md`);
-  const headings = changelog.split("\n").filter((line) => /^## .*commit/.test(line));
+  const headings = changelog.split("\n").filter((line) => /^## \d/.test(line));
   assert.equal(releasesIn(changelog).length, headings.length);
   assert.deepEqual(releasesIn(changelog)[0], { version: "0.1.0", commit: "8c402c9" });
 });

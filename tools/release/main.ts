@@ -4,7 +4,7 @@
  * - `deno task release X.Y.Z` sets the version and dates the changelog.
  * - `--registry <repository URL>` rewrites the docs for the first publication to JSR.
  * - `--check vX.Y.Z` fails unless both steps have been done for that tag.
- * - `--tags` tags each release that the changelog names, in this clone only.
+ * - `--tags` tags each release of the changelog, in this clone only.
  *
  * @module
  */

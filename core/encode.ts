@@ -21,7 +21,6 @@ import { uuid } from "./uuid.ts";
 
 /** Everything that a new message needs, apart from its URN and its data. */
 export interface EncodeNewOptions {
-  /** The queue that the message is published to. */
   readonly queue: string;
   /** The current Unix time, for `meta.created_at`. */
   readonly nowMs: number;

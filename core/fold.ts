@@ -12,7 +12,6 @@ import { isBlank } from "./blank.ts";
 import { FORBIDDEN_META } from "./contract.ts";
 import type { EnvelopeWarning, IncomingEnvelope } from "./envelope.ts";
 
-/** A normalized envelope, and the warnings that normalizing it produced. */
 export interface NormalizedEnvelope {
   readonly envelope: IncomingEnvelope;
   readonly warnings: readonly EnvelopeWarning[];

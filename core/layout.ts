@@ -28,7 +28,6 @@ type FieldType = "a string" | "an object" | "a 64-bit integer";
 /** Maps the names of an object's fields to their required types. */
 export type FieldTypes = ReadonlyMap<string, FieldType>;
 
-/** The required types of an envelope's top-level fields. */
 export const ROOT_TYPES: FieldTypes = new Map<string, FieldType>([
   ["trace_id", "a string"],
   ["data", "an object"],

@@ -13,7 +13,6 @@ interface RawJsonApi {
   rawJSON(text: string): unknown;
 }
 
-/** What was found among the `bigint`s that were written. */
 export interface BigintReport {
   /** True if one is beyond 2^53 and has the same digits as a number, so a reader cannot tell. */
   hasAmbiguous: boolean;

@@ -35,7 +35,6 @@ const MAX_ESCAPED_KEY_LENGTH = 86;
 /** The wanted names, grouped by length: element `n` lists the names that have `n` characters. */
 export type NamesByLength = readonly (readonly string[] | undefined)[];
 
-/** Groups names by length, for use with {@linkcode scanObject}. */
 export function groupNamesByLength(names: readonly string[]): NamesByLength {
   const byLength: string[][] = [];
   for (const name of names) (byLength[name.length] ??= []).push(name);

@@ -62,7 +62,6 @@ const EMPTY_LIST: readonly never[] = /* @__PURE__ */ Object.freeze([]);
 
 /** A validation with the extra fields that only the library itself uses. */
 export interface DetailedValidation extends Validation {
-  /** The fields that are needed to route the message, such as its URN. */
   readonly route: RoutingFields;
   /** True when the body is a JSON object, even if it is not a valid envelope. */
   readonly readable: boolean;

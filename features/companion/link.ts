@@ -83,7 +83,6 @@ interface JoinedWorker {
   readonly firstReport: Promise<Error | undefined>;
 }
 
-/** One client's link to its companion. */
 export class Link implements CompanionLink {
   readonly host: CompanionHost;
   readonly names: Names;

@@ -26,7 +26,6 @@ import type { Retries } from "./timers/retries.ts";
 /** The time to allow for the broker to deliver a timer that was just released to it. */
 const ARRIVAL_TIMEOUT_MS = 1_000;
 
-/** The parts of the companion that a subscription uses. */
 export interface SubscriptionParts {
   readonly retries: Retries;
   /** Absent if the worker writes no dead letters, because a count could not stop a crash loop. */
@@ -45,7 +44,6 @@ export interface SubscriptionParts {
   } | undefined;
 }
 
-/** Returns `source` with the companion's behaviour added. */
 export function withCompanion(
   source: Subscription,
   { retries, crashes: crashCounts, intake, receiving, due: dueTimers }: SubscriptionParts,

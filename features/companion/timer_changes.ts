@@ -19,7 +19,6 @@ import { decodeTimer, encodeTimer, PARKED_AT_MS, type Timer } from "./timers/tim
 import { beginRelease, hasMessageId, identityOf } from "./timers/versions.ts";
 import { PAGE_BYTES, type WaitingTimer } from "./timers/waiting_timers.ts";
 
-/** A decoded timer, together with its record in the store. */
 export interface ListedTimer extends Omit<WaitingTimer, "cursor"> {
   /** The queue, topic or address to which the message will be sent. */
   readonly target: string;

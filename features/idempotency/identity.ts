@@ -133,7 +133,6 @@ export function hashOf(text: string): number {
   return 100_000_000 + (hash >>> 0) % 900_000_000;
 }
 
-/** Returns true if a mark with the consumer `markedBy` belongs to this identity. */
 export function isOwnMark(markedBy: number, { consumer, ciphertextConsumer }: Identity): boolean {
   return markedBy === consumer || markedBy === ciphertextConsumer;
 }

@@ -25,7 +25,6 @@ export const LEASE_PREFIX = "bq:lease:";
 /** Precedes the consumer in the `claimed_by` of a mark. */
 export const MARK_PREFIX = "done:";
 
-/** Returns the `claimed_by` of a mark. */
 export function markOwner(consumer: number | undefined): string | null {
   return consumer === undefined ? null : MARK_PREFIX + consumer;
 }
@@ -33,7 +32,6 @@ export function markOwner(consumer: number | undefined): string | null {
 /** Maximum number of rows that one statement of a purge deletes. */
 export const PURGE_ROWS = 500;
 
-/** One dialect's SQL expressions for times. */
 interface TimeExpressions {
   readonly now: string;
   /** The time `?` milliseconds from now. */

@@ -162,7 +162,6 @@ interface WriteQueue {
   cachedParent?: VersionedRecord;
 }
 
-/** Reads and updates parents and their parts for one client. */
 export class Groups {
   readonly #records: Records;
   readonly #writeQueuesBySeed: Map<string, WriteQueue> = new Map();

@@ -44,7 +44,6 @@ import type { JobContext, JobHandleOptions, JobHandler, JobStatus } from "./type
 /** How long a new message waits at a time, while an unfinished split job has its id. */
 const SUCCESSOR_WAIT_MS = 30_000;
 
-/** A job's handler, with the options that decide when it runs. */
 export interface JobRoute extends Pick<JobHandleOptions<unknown>, "after" | "allowFailedParts"> {
   readonly handler: JobHandler<unknown>;
 }

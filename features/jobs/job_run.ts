@@ -51,7 +51,6 @@ const HEARTBEAT_INTERVAL_MS = 30_000;
  */
 const MIN_RETENTION_WHEN_DUE_MS = UNFINISHED_RETENTION_MS / 2;
 
-/** The fields of a record that a run sets. */
 export interface RunChange extends Pick<JobRecord, "state" | "wasSkipped">, HandlerOutput {
   /** What a failed attempt threw. It is wrapped because the thrown value can be undefined. */
   readonly failure?: { readonly error: unknown };

@@ -58,7 +58,6 @@ import { Splitter } from "./splitting.ts";
 import { StartReads } from "./start_reads.ts";
 import { awaitStore, throwStoreOutage } from "./store_waits.ts";
 
-/** How a handler's failed attempts are retried. */
 export interface RetryRules {
   readonly maxAttempts: number;
   /** Returns the longest backoff that can follow an attempt. */

@@ -92,7 +92,6 @@ export function buildWaitingRecord(
   };
 }
 
-/** Returns the fields that a restarted job takes from the record which it replaces. */
 export function inheritedFields(
   { record: oldRecord, expiredCancel }: VersionedRecord,
   prepared: PreparedMessage,

@@ -26,7 +26,6 @@ import type { JobPart } from "./types.ts";
 /** Parts are encoded this many at a time, so that an oversized list is refused early. */
 const PREPARE_BATCH_SIZE = 100;
 
-/** What parts take from their parent. */
 export interface PartOrigin extends Pick<PublishOptions, "signal" | "timeoutMs" | "traceId"> {
   readonly urn: string;
   readonly queue: string;

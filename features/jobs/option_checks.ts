@@ -99,7 +99,6 @@ export function checkParts(after: unknown): JobPart[] {
   });
 }
 
-/** Returns the error for a job that cannot be published in a transaction. */
 export function transactionError(reason: string): BabelQueueError {
   return new BabelQueueError("invalid_option", `Cannot publish a job in a transaction: ${reason}`);
 }

@@ -50,7 +50,6 @@ const MAX_CLOCK_SKEW_MS = 60_000;
 /** Readers recognize a row by this part of its stored error, so the text must not change. */
 const CLOSE_CANCEL_REASON = "its id was cancelled so soon after the publish";
 
-/** What a row says about its job. */
 export interface JobRow {
   /** Identifies the row. Its id in the table cannot, because several tables may share a companion. */
   readonly token: string;
@@ -152,7 +151,6 @@ export function isCloseCancelError(lastError: string): boolean {
   return lastError.includes(CLOSE_CANCEL_REASON);
 }
 
-/** Returns the `spentRows` of the job that a row starts. */
 export function withSpentRow({ token }: JobRow, inherited: readonly string[] = []): string[] {
   return [...inherited, token].slice(-MAX_SPENT_ROWS);
 }

@@ -22,7 +22,6 @@ const EXPIRY_BATCH_BYTES = 4_194_304;
 /** The parts of several parents share a call if they expire within the same span of this length. */
 const SHARED_EXPIRY_MS = 10_000;
 
-/** A record's entry, and its new due time. */
 interface Postponement {
   readonly ref: TimerVersion;
   readonly expiresAtMs: number;

@@ -12,7 +12,6 @@ import { firstOf } from "../../internal/util/timeouts.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import { afterOtherCall } from "../companion/store/store_calls.ts";
 
-/** The fallback timers that one client has yet to remove. */
 export class PendingFallbacks {
   readonly #host: CompanionHost;
   readonly #pendingWork: Set<Promise<void>> = new Set();

@@ -61,7 +61,6 @@ const DEFAULT_TIMEOUT_MS = 30_000;
 
 type Route = "withRecord" | "plain" | "ordered" | "direct" | "timer";
 
-/** How one job is to be started. */
 interface Start {
   readonly restart: Restart;
   readonly hasGivenId: boolean;

@@ -185,7 +185,6 @@ export function lifetimeOf(
   };
 }
 
-/** Returns the expiry time for a record that has just changed. */
 export function expiryOf(
   { state, group, parentId, updatedAtMs, expiresAtMs = 0 }: ChangedRecord,
   retention: Retention = {},
@@ -210,7 +209,6 @@ export function keptUntilMs({ state, isDropped, expiresAtMs }: JobRecord): numbe
   return expiresAtMs + (state === "cancelled" && !isDropped ? EXPIRED_CANCEL_RETENTION_MS : 0);
 }
 
-/** Returns a record without the data that came from its handler. */
 export function withoutHandlerData(record: JobRecord): JobRecord {
   const {
     result: _result,
@@ -238,7 +236,6 @@ export function decodeRecord(data: Uint8Array): JobRecord | undefined {
   return record?.v === 1 ? fromStoredForm(record) : undefined;
 }
 
-/** Converts a record to the public status. */
 export function statusOf(id: string, record: JobRecord): JobStatus {
   const { state, attempt, progress, result, resultError, group, updatedAtMs } = record;
   const showsResult = state === "done" || state === "cancelled";

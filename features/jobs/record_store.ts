@@ -87,7 +87,6 @@ export type Edit = (
 
 /** A client's access to records. Store calls reject with `ConnectionError` during an outage. */
 export class Records {
-  /** The client's connection to the companion. */
   readonly link: Link;
   readonly clock: Clock;
   /** Set by `JobWorker` once this client has a job handler. */
@@ -175,7 +174,6 @@ export class Records {
     return entries;
   }
 
-  /** Decodes the entry of a job. */
   toRecord(entry: StoredEntry | undefined): VersionedRecord {
     const record = entry && decodeRecord(entry.data);
     const version = entry?.version;

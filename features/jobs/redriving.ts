@@ -18,7 +18,6 @@ import { type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
 import type { Edit, Records } from "./record_store.ts";
 import { isForeignTo, seedOf } from "./split_messages.ts";
 
-/** A message that is about to be sent to `queue`. */
 export interface Redrive {
   readonly id: string;
   readonly urn: string;

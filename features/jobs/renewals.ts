@@ -31,7 +31,6 @@ const SAME_RENEWAL_MS = 60_000;
 /** Maximum number of records of one level that are in memory at a time. */
 const RENEWAL_BATCH_SIZE = 500;
 
-/** The activity of one job. */
 interface Activity {
   readonly id: string;
   readonly atMs: number;
@@ -39,7 +38,6 @@ interface Activity {
   readonly batchKey: object;
 }
 
-/** Renews trees for one client. */
 export class Renewals {
   readonly #records: Records;
   readonly #groups: Groups;

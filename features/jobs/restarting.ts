@@ -46,7 +46,6 @@ export async function restartIf(
   return restarted;
 }
 
-/** Returns the record of the new job. */
 export function restartedRecord(
   records: Records,
   ctx: MessageContext,

@@ -36,7 +36,6 @@ import { isOwnedBy, seedOf } from "./split_messages.ts";
  */
 export const SEND_WITHIN_MS = 20_000;
 
-/** A job to retry, and the message that will run it. */
 export interface JobRetry extends Required<Pick<JobRecord, "queue" | "urn" | "retried">> {
   readonly id: string;
   /** The failed record as the operator saw it; undefined for an id without a record. */

@@ -9,7 +9,6 @@ import type { MessageContext } from "../../runtime/api/context.ts";
 
 export const runningJobs: Set<MessageContext> = new Set();
 
-/** Returns the id of the running job whose `ctx.signal` is `signal`, if there is one. */
 export function jobIdOfSignal(signal: AbortSignal): string | undefined {
   return runningJobs.values().find((ctx) => ctx["~run"].signal() === signal)?.messageId;
 }

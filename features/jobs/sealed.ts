@@ -29,7 +29,6 @@ type Ciphertexts = Partial<Record<typeof FIELDS[number], string>>;
 /** A record, or the status in its field `previous`, as it is stored. */
 type StoredValues = Values & { readonly sealed?: Ciphertexts };
 
-/** The fields of a job's record that its stored form depends on. */
 interface SealableRecord extends Values {
   readonly resultError?: string | undefined;
   readonly parentId?: string | undefined;
@@ -56,7 +55,6 @@ export function toStoredForm(record: SealableRecord): object {
   };
 }
 
-/** Reverses `toStoredForm`. */
 export function fromStoredForm<T extends SealableRecord>(stored: T & StoredValues): T {
   const previous: StoredValues | undefined = stored.previous;
   if (stored.sealed === undefined && previous?.sealed === undefined) return stored;

@@ -43,7 +43,6 @@ const FREQUENT_EVENTS: readonly string[] = [
 /** A busy thread may not run its timers, so this many buffered events also force a report. */
 const MAX_BUFFERED_EVENTS = 500;
 
-/** A worker thread's connection to its parent. */
 export class ParentConnection {
   readonly #port: Port<ToThread, FromThread>;
   readonly #clients: Set<BabelQueue> = new Set();

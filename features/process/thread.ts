@@ -60,7 +60,6 @@ const NOT_STARTED_MESSAGE =
   "Cannot run the worker on threads: a thread did not call runWorker(). " +
   "Each thread runs the whole module, in which import.meta.main is false";
 
-/** The settings and callbacks that `runThreads` gives to each thread. */
 export interface ThreadSetup {
   readonly platform: WorkerThreads;
   /** The URL of the user's module. */

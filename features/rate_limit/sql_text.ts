@@ -40,7 +40,6 @@ export interface Statements {
   readonly purge: string;
 }
 
-/** Builds the statements for a table. */
 export function buildStatements(name: TableName, dialect: SqlDialect): Statements {
   const table = quotedName(dialect, name.table, name.schema);
   const isExpiredSql = `expires_at <= ${NOW_MS_SQL[dialect]}`;

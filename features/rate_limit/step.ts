@@ -54,13 +54,11 @@ export interface StepResult extends BookingResult {
   readonly states: readonly RateLimitGrant[];
 }
 
-/** Applies a step to the stored windows. */
 export type ApplyStep<Signal = AbortSignal | undefined> = (
   step: Step,
   signal: Signal,
 ) => Promise<StepResult>;
 
-/** Creates a store from its one operation. */
 export function createStore(applyStep: ApplyStep): Required<BookingStore> {
   const apply = async (
     limits: readonly BookingWindow[],

@@ -128,7 +128,6 @@ export function entriesToText(entries: readonly Entry[]): string {
   );
 }
 
-/** Decodes the output of {@linkcode entriesToText}. */
 export function entriesFromText(text: string): Entry[] {
   let endsAtMs = 0;
   return (JSON.parse(text) as Entry[]).map(([deltaMs, starts]) => {

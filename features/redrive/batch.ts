@@ -59,7 +59,6 @@ export type BeforeMoves = (
   moves: readonly (Move & Step)[],
 ) => Promise<((sent: ReadonlySet<Delivery>) => Promise<void>) | undefined>;
 
-/** The settings of a pass. */
 export interface Pass<S extends Step> extends HoldOptions {
   /** Returns a step for each delivery. If it rejects, the whole batch is left unchanged. */
   decide(deliveries: readonly Delivery[]): Promise<readonly S[]>;
@@ -83,7 +82,6 @@ export interface Pass<S extends Step> extends HoldOptions {
   readonly stop: AbortSignal;
 }
 
-/** The result of one batch. */
 export interface BatchResult<S extends Step> {
   readonly steps: readonly S[];
   /** The deliveries that were dropped, or whose target queue confirmed the copy. */
@@ -146,7 +144,6 @@ export function isInPlaceTooCostly(removedCount: number, stayingCount: number): 
   return removedCount > MAX_SCATTERED_REMOVALS && stayingCount > 2 * MAX_SCATTERED_REMOVALS;
 }
 
-/** A `decide` function that leaves every message on its queue. */
 export function leaveAll(deliveries: readonly Delivery[]): Promise<Step[]> {
   return Promise.resolve(deliveries.map((delivery) => ({ delivery })));
 }

@@ -43,7 +43,6 @@ async function isFanOutQueue(transport: Transport, queue: string): Promise<boole
   return size !== undefined && !size.missing;
 }
 
-/** Returns the work queue whose dead-letter queue is `name`, or undefined if there is none. */
 export function workQueueOf(
   name: string,
   deadLetterQueueOf: (queue: string) => string,

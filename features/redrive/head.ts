@@ -50,9 +50,7 @@ export interface HoldOptions {
  * and so is every later message that stays.
  */
 export class Head {
-  /** The number of messages chosen for restoring so far. */
   #restoredCount = 0;
-  /** The number of messages in the latest batch that were passed over. */
   passedOverCount = 0;
   #receivedCount = 0;
   readonly #source: Source;

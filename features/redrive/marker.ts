@@ -33,7 +33,6 @@ const KEY_ID_PATTERN = /^[\w-]{1,64}$/;
 const MARKER_PATTERN = /^v1\.([\w-]{1,64})\.(\d{1,16})\.([A-Za-z0-9+/]{43}=)$/;
 const MIN_KEY_BYTES = 32;
 
-/** A validated key ring that signs and verifies markers. */
 export class MarkerKeys {
   readonly #keys: Map<string, Uint8Array<ArrayBuffer>> = new Map();
 

@@ -15,7 +15,6 @@ import type { Transport } from "../../transports/kit/transport.ts";
 import { mayFanOut, workQueueOf } from "./fan_out.ts";
 import type { Source } from "./source.ts";
 
-/** The reasons to doubt a dead letter's target. */
 interface TargetDoubts {
   /** True if the message expired in the target, which is not its `meta.queue`. */
   readonly mayBeTemporaryQueue: boolean;

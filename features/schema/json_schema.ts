@@ -90,10 +90,8 @@ function isInEnum(enumValues: readonly unknown[], value: unknown): boolean {
   return enumValues.some((item) => deepEqual(item, value));
 }
 
-/** A valid value of the `type` keyword. */
 export type TypeName = "object" | "array" | "string" | "integer" | "number" | "boolean" | "null";
 
-/** For each type, the reason to report if a value is not of that type. */
 export const TYPE_REASONS: Readonly<Record<TypeName, ViolationReason>> = {
   object: "not_an_object",
   array: "not_an_array",

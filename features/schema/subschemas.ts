@@ -73,7 +73,6 @@ const SCHEMA_MAP_KEYWORDS: readonly string[] = [
   "definitions",
 ];
 
-/** Keywords whose value is a reference to another schema. */
 export const REFERENCE_KEYWORDS: readonly string[] = ["$ref", "$dynamicRef", "$recursiveRef"];
 
 /** Lists a schema's direct subschemas in key order. Skips the schemas `true` and `false`. */

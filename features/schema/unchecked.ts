@@ -20,7 +20,6 @@ const ANNOTATIONS: readonly string[] = [
   "examples",
 ];
 
-/** The conditions under which the validator checks a keyword. */
 interface KeywordRule {
   /** The schema's `type` must include one of these. Absent if the keyword needs no `type`. */
   readonly types?: readonly unknown[];

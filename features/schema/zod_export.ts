@@ -11,7 +11,6 @@ import { hasMarks, MARK, markOf } from "./marks.ts";
 import { OPAQUE_TAG } from "./opaque_types.ts";
 import { type Converter, marksToCarry, TARGET_DRAFT, withMarks } from "./piped_marks.ts";
 
-/** The zod internals that this module reads. */
 interface ZodSchema {
   readonly _zod?: {
     readonly version?: { readonly major: number; readonly minor: number };

@@ -9,10 +9,8 @@ import { MAX_MESSAGE_LENGTH, truncateText } from "../../core/shorten.ts";
 /** Maximum number of distinct values for a label such as `queue` or `urn`. */
 const MAX_LABEL_VALUES = 100;
 
-/** The labels of one series. */
 export type Labels = Readonly<Record<string, string>>;
 
-/** The value of one series. */
 export type Sample = readonly [labels: Labels, value: number];
 
 /** Renders a counter or a gauge from its samples. */

@@ -13,7 +13,6 @@ export class PublishFailures {
   /** Queues whose series was created by a failure, and has not been scraped yet. */
   readonly #unscrapedQueues: Set<string> = new Set();
 
-  /** Starts a queue's series at 0 before anything fails. */
   startAtZero(queueName: string): void {
     const queue = this.#queueLabels.of(queueName);
     if (!this.#countByQueue.has(queue)) this.#countByQueue.set(queue, 0);

@@ -132,7 +132,6 @@ export interface ReceiveOptions extends PushOptions {
   readonly onWaited?: (index: number) => void;
 }
 
-/** Validators for {@linkcode PushOptions}. */
 export const PUSH_CHECKS: Readonly<Record<keyof PushOptions, OptionCheck>> = {
   queue: plainName,
   concurrency: integer(1),
@@ -351,7 +350,6 @@ interface PushCall {
   readonly onRejected: (index: number, cause: string) => void;
 }
 
-/** One message in a subscription. */
 interface MessageRecord {
   readonly index: number;
   readonly delivery: Delivery;

@@ -42,7 +42,6 @@ export interface SignWebhookOptions {
   readonly nowMs?: number;
 }
 
-/** A request's parsed signature headers. */
 export interface SignatureHeaders {
   readonly id: string;
   /** Unix seconds, as the sender wrote them. */

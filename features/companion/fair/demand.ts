@@ -26,7 +26,6 @@ const PACE_DECAY_MS = 500;
  */
 const KEY_BUFFER_MS = 30_000;
 
-/** One worker's demand for messages from its subscription. */
 export class Demand {
   /** The total number of messages that pending receives have requested. */
   wanted = 0;
@@ -106,7 +105,6 @@ export class Demand {
     this.wanted += max;
   }
 
-  /** Records that a receive for `max` messages has returned `count`. */
   onReceiveEnd(max: number, count: number): void {
     this.wanted -= max;
     this.wasFilled = count >= max;

@@ -21,7 +21,6 @@ export const MIN_RUNS = 3;
 /** The statistics cover roughly this many recent runs, because older runs fade out. */
 const MAX_RUNS = 48;
 
-/** Statistics of one key's recent runs. */
 export interface Runs {
   readonly count: number;
   readonly meanMs: number;

@@ -56,7 +56,6 @@ const MIN_AHEAD_MESSAGES = 4;
 /** The shortest wait for released messages under `shared.perKey`. */
 const MIN_SHARED_CAP_PATIENCE_MS = 25;
 
-/** A wait before the next claim. */
 interface Backoff {
   readonly cause: "none" | "emptyLine" | "failure" | "fullKeys";
   readonly lengthMs: number;

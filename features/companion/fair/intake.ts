@@ -75,7 +75,6 @@ const MAX_DRAIN_RECEIVES = 10;
 const MAX_HELD = 2 * MAX_BATCH_SIZE;
 const MAX_HELD_BYTES = 4 * MAX_BATCH_BYTES;
 
-/** The worker that an intake serves, and the line of its queue. */
 export interface IntakeSetup {
   readonly worker: CompanionWorker;
   readonly lines: Lines;
@@ -98,7 +97,6 @@ export class Intake {
   readonly #mover: Mover;
   readonly #probe: BacklogProbe;
   readonly #closed: AbortController = new AbortController();
-  /** The number of receives in flight at the source. */
   #pendingReceives = 0;
   /**
    * The part of the feeder's `releasedCount` that is no longer awaited. Each arrival adds one, so
@@ -168,7 +166,6 @@ export class Intake {
     return this.#isFair && this.#demand.filtersDeliveries;
   }
 
-  /** Implements {@linkcode Subscription.receive}. */
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { lines, line, worker } = this.#setup;
     let deliveries: readonly Delivery[] = [];
@@ -202,7 +199,6 @@ export class Intake {
     if (this.#demand.hasCap && this.#demand.wanted > 0) outsideTrace(() => this.#releaseIfNeeded());
   }
 
-  /** Implements {@linkcode Subscription.resize}. */
   resize(prefetch: number): void {
     this.#workerPrefetch = prefetch;
     this.#source.resize!(prefetch + this.#extraPrefetch);

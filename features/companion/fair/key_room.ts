@@ -54,7 +54,6 @@ export class KeyRoom {
     return this.#countAboveCap(key) < this.#bufferSize(key);
   }
 
-  /** Returns how many more messages the key has room for. */
   remainingFor(key: Key): number {
     return Math.max(0, this.#bufferSize(key) - this.#countAboveCap(key));
   }

@@ -44,7 +44,6 @@ const HEAD_RANGE = { max: 500, maxBytes: 262_144 } as const;
 /** How long a claim reserves its entries. */
 export const LEASE_MS = 15_000;
 
-/** The parts of the companion that a line uses. */
 export interface LineParts {
   readonly host: CompanionHost;
   readonly names: Names;
@@ -68,7 +67,6 @@ export interface IncomingMessage {
 /** An entry, and the round or shelf that it goes to. */
 export type Placement = readonly [entry: StoredTimer, dueAtMs: number];
 
-/** The result of {@linkcode Line.add}. */
 export interface AddResult {
   /** The entry for each message, or undefined if the message was not stored. */
   readonly entries: readonly (StoredTimer | undefined)[];

@@ -42,7 +42,6 @@ const AGE_SAMPLE_SIZE = 20;
 /** A cursor names one entry, in the form `line:<dueAtMs>:<id>`. */
 const CURSOR_PATTERN = /^line:(\d+):(.*)$/s;
 
-/** Returns true if a paging cursor points into a line. */
 export function isLineCursor(cursor: string | undefined): boolean {
   return cursor?.startsWith("line:") === true;
 }

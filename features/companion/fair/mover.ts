@@ -30,7 +30,6 @@ const MAX_HOLD_MS = 2_000;
 /** How long moves are suspended after the store has failed or the line was found full. */
 const BACKOFF_MS = 1_000;
 
-/** The parts of the subscription that a mover uses. */
 export interface MoverSetup {
   readonly source: Subscription;
   readonly line: Line;

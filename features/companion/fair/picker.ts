@@ -38,7 +38,6 @@ interface ClaimedEntry {
 
 /** The entries of one claim, grouped by what the feeder should do with them. */
 export interface Picked {
-  /** Entries to release now. */
   readonly toRelease: ClaimedEntry[];
   /** Entries whose key may not run now, and that go behind its backlog. */
   readonly skipped: ClaimedEntry[];
@@ -51,7 +50,6 @@ export interface Picked {
   readonly isFutile: boolean;
 }
 
-/** Picks entries for one subscription. */
 export class Picker {
   readonly turns: Turns = new Turns();
   readonly returns: Returns = new Returns();

@@ -25,7 +25,6 @@ export class Returns {
   readonly #frontByKey: Map<Key, { readonly createdAtMs: number; returnsLeft: number }> =
     new BoundedMap(MAX_KEYS);
 
-  /** Records the last entry of a key in a claim. */
   recordClaim(key: Key, body: Uint8Array): void {
     // Without a creation time, no message counts as older than this entry.
     const createdAtMs = projectionOf(body)?.createdAtMs ?? -Infinity;

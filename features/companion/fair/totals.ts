@@ -49,7 +49,6 @@ export class Totals {
     return this.#lastRead.messages >= MAX_LINE_MESSAGES || this.#lastRead.bytes >= MAX_LINE_BYTES;
   }
 
-  /** True if this client has changes that it has not sent to the store. */
   get hasUnsent(): boolean {
     return this.#unsent.messages !== 0 || this.#unsent.released > 0;
   }

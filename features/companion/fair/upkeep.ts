@@ -13,7 +13,6 @@ const RECOVERY_INTERVAL_MS = 5_000;
 /** How often to sync the line's size and release counters with the store. */
 const TOTALS_INTERVAL_MS = 500;
 
-/** Maintains the line for one subscription. */
 export class Upkeep {
   readonly #parts: LineParts;
   readonly #line: Line;

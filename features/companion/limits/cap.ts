@@ -41,7 +41,6 @@ const MAX_NEXT_MS = 3_000;
 /** A record as `CompanionStore.find` returns it. */
 export type FoundRecord = Omit<StoredTimer, "dueAtMs">;
 
-/** What a sync needs to know about its worker. */
 export interface SyncContext {
   readonly worker: string;
   readonly nowMs: number;
@@ -152,7 +151,6 @@ export class Cap {
     return this.dueAtMs <= nowMs;
   }
 
-  /** Called when the store has failed. */
   failed(): void {
     this.#sightings.reset();
     this.#syncAtMs = -Infinity;

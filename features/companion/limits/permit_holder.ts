@@ -43,7 +43,6 @@ const RETRY_MS = 500;
  */
 const NO_GAIN_MS = 3_000;
 
-/** The parts of a client's link that a holder uses. */
 export interface PermitHolderParts {
   readonly host: CompanionHost;
   readonly names: Names;

@@ -55,7 +55,6 @@ const MAX_SKEW_MS = 60_000;
 /** A review fails after losing the compare-and-swap this many times in a row. */
 const MAX_SWAP_TRIES = 20;
 
-/** The parts of the companion that schedules use. */
 export interface ScheduleParts {
   readonly calls: StoreCalls;
   readonly shared: ScheduleCalls;

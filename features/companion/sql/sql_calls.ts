@@ -34,7 +34,6 @@ const IDLE_TIMEOUT_MS = CALL_TIMEOUT_MS + 1_000;
 /** SQLite errors: another connection is writing, or the user has a transaction on this one. */
 const SQLITE_BUSY = /database is locked|cannot start a transaction within a transaction/;
 
-/** One store's access to its database. A `work` callback may run more than once. */
 export class SqlCalls {
   readonly #db: SqlExecutor;
   readonly #tableName: TableName;

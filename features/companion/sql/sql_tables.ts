@@ -61,7 +61,6 @@ function tableDefinitions(dialect: SqlDialect): readonly Table[] {
   ];
 }
 
-/** Returns a table's quoted name, for use in a statement. */
 export function quotedTableName(
   dialect: SqlDialect,
   { table, schema }: TableName,
@@ -70,13 +69,11 @@ export function quotedTableName(
   return quotedName(dialect, `${table}_${suffix}`, schema);
 }
 
-/** A `CREATE` statement, and the name of the table or index that it creates. */
 export interface CreateStatement {
   readonly name: string;
   readonly sql: string;
 }
 
-/** Returns the name of the table of shared rate limits. */
 export function ratesTableName({ table, schema }: TableName): TableName {
   return { table: `${table}_rates`, schema };
 }

@@ -34,7 +34,6 @@ const MAX_CONCURRENT_CALLS = 10;
 /** A store that takes this long to fail is unresponsive: each further call would wait as long. */
 const UNRESPONSIVE_MS = 1_000;
 
-/** Describes how a request may be batched. */
 export interface Ticket {
   /** Requests with the same id take effect in the order in which they were made, unless `maxInFlight` is set. */
   readonly id: string;
@@ -59,7 +58,6 @@ interface Lane<Request, Answer> {
   isCollecting: boolean;
 }
 
-/** Tells a `CallBatcher` how to send a batch. */
 export interface CallBatcherOptions<Request, Answer> {
   /** Sends a batch and returns its answers in order. `evenIfFull` is set if all tickets set it. */
   call(requests: Request[], evenIfFull: boolean): Promise<readonly Answer[]>;

@@ -43,7 +43,6 @@ export class ScheduleCalls {
     );
   }
 
-  /** Reads the timer with this id. */
   read(id: string): Promise<FoundTimer | undefined> {
     return this.#recordReads.submit(id, { id });
   }

@@ -33,7 +33,6 @@ const MAX_LOOK_INTERVAL_MS = 3_600_000;
 /** The wait after a look or a release has failed. */
 const RETRY_MS = 60_000;
 
-/** The parts of a client's link that the watch uses. */
 export interface UnservedQueuesParts {
   readonly host: CompanionHost;
   readonly names: Names;
@@ -50,7 +49,6 @@ interface Watch {
   wakeUp: AbortController;
 }
 
-/** The queues that one client watches. */
 export class UnservedQueues {
   /** The queues whose timers the client is releasing now: each full name, with its plain name. */
   readonly releasing: Map<string, string> = new Map();

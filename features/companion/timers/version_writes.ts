@@ -52,14 +52,12 @@ export interface VersionWrite {
   readonly parent?: string | undefined;
 }
 
-/** The context of one call to the store. */
 export interface VersionCall {
   readonly store: CompanionStore;
   readonly nowMs: number;
   readonly signal: AbortSignal;
   /** True if a store that is low on memory should still accept the write. */
   readonly evenIfFull?: boolean;
-  /** Called for each retry or next run that is dropped. */
   onDropped(timer: Timer): void;
   /** Called for a write that has taken effect, even if the rest of the call then fails. */
   onStored(write: VersionWrite): void;
@@ -72,7 +70,6 @@ type Holder = Omit<StoredTimer, "dueAtMs"> & { readonly held: Timer | undefined 
 
 type Holders = readonly [main: Holder | undefined, spare: Holder | undefined];
 
-/** What to do for one write, given its holders. */
 interface WritePlan {
   /** The timers to write, and the holder to expect. If absent, nothing is written. */
   readonly swap?: TimerSwap;
@@ -145,7 +142,6 @@ async function putWithOneUrnPerId(
   }
 }
 
-/** A correction, and the holders that it replaces. */
 interface Replaced extends Pick<ReplacementResult, "holders"> {
   readonly timer: StoredTimer;
 }

@@ -122,7 +122,6 @@ export function isOutdated(version: string, waiting: Timer | undefined, counter:
   return counter > rankOf(version) || (isCorrection(waiting) && !isInSeriesOf(waiting, version));
 }
 
-/** A timer that this process has claimed, and its decoded data. */
 export interface ClaimedTimer {
   readonly stored: StoredTimer;
   readonly timer: Timer;
@@ -209,7 +208,6 @@ function mainIdOf({ stored, timer }: ClaimedTimer): string {
   return timer.retryOf ?? stored.id;
 }
 
-/** Creates the warning for a retry or a next run that was dropped. */
 export function retryReplacedWarning(
   { queue, retryOf, message: { body } }: Timer,
 ): BabelQueueEvent {

@@ -100,7 +100,6 @@ export async function overdueMsOf(
   return Math.max(0, ...possiblyDueTimers.map((timer) => nowMs - toWaitingTimer(timer, 0).dueAtMs));
 }
 
-/** Returns true if a queue has a parked timer. */
 export async function hasParkedTimers(source: TimerSource, queue: string): Promise<boolean> {
   const { calls, names } = source;
   // Parked timers have the latest possible due time, so start listing just before that time.

@@ -17,7 +17,6 @@ import { ParsedMessage } from "../model/message.ts";
 import type { Write } from "../model/plan.ts";
 
 export interface LineDropOptions extends Pick<LineReadOptions, "onUnread"> {
-  /** Maximum number of messages to drop. */
   readonly max: number;
   /** Returns true if the plan includes the message. Each planned message matches only once. */
   takeIfPlanned(message: ParsedMessage): boolean;

@@ -28,7 +28,6 @@ const PLAIN_ROW_WARNING =
   "Only the text of 'body' is imported, which workers cannot handle. To send data as messages, " +
   "use 'bq publish'.";
 
-/** The findings about the lines that have been added so far. */
 export class ImportScan {
   count = 0;
   readonly countByTarget: Map<string, number> = new Map();

@@ -23,7 +23,6 @@ const EXACT_DIGITS = 15;
 /** The literals of long numbers that have moved, as raw values, by their rounded value. */
 export type MovedNumbers = ReadonlyMap<number, unknown>;
 
-/** Returns true if the value is raw, or contains a raw value. */
 export function holdsRaw(value: unknown): boolean {
   return isExactNumber(value) || (isContainer(value) && Object.values(value).some(holdsRaw));
 }
@@ -65,7 +64,6 @@ export function findMovedNumbers(oldText: string, value: unknown): MovedNumbers 
   return moved;
 }
 
-/** Copies a value, with each moved number replaced by its literal. */
 export function withMovedNumbers(value: unknown, moved: MovedNumbers): unknown {
   if (typeof value === "number") return moved.get(value) ?? value;
   if (moved.size === 0 || !isContainer(value)) return value;

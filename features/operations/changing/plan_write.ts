@@ -21,7 +21,6 @@ import { passesOver } from "./passes.ts";
 import { createRefMatcher, type Extent, type Writer } from "./plan_scan.ts";
 import { trackRedrivenJobs } from "./redriven_jobs.ts";
 
-/** The messages of a plan that `apply` has yet to find. */
 class PlannedMessages {
   readonly #selection: Writer["selection"];
   readonly #latestMs: number;

@@ -53,11 +53,9 @@ interface Scope {
 
 export class RetryChoice {
   readonly taken: Map<Letter, Retry> = new Map();
-  /** The reason for each skipped letter. */
   readonly skipped: Map<Letter, string> = new Map();
   /** The ids of the failed parts that cannot run again with their parent. */
   readonly unretriableParts: Set<string> = new Set();
-  /** The records read so far, by job id. */
   readonly recordsById: Map<string, JobRecord> = new Map();
   readonly #records: Records;
   readonly #letters: Letters;

@@ -21,7 +21,6 @@ import { fanOutWarnings } from "./fan_out_warning.ts";
 import { statuses } from "../status/status.ts";
 import { MAX_SURVEYED, Survey, whyEmpty } from "../status/survey.ts";
 
-/** The fields of a plan that a review provides. */
 export type Reviewed = Pick<
   Plan,
   "location" | "warnings" | "consumers" | "statuses" | "groups"
@@ -35,7 +34,6 @@ interface MessageOrigin extends Pick<ParsedMessage, "homeQueue"> {
 export interface ReviewOptions {
   /** The queue that the plan reads. An import has none. */
   readonly source?: string;
-  /** The target queue, if the user named one. */
   readonly toQueue?: string | undefined;
   /** True if the targets do not come from the messages, which may name the wrong queue. */
   readonly knowsTargets?: boolean;
@@ -76,7 +74,6 @@ export class Review {
     this.#consumerGroups = bq.transport.forTools?.groups;
   }
 
-  /** Records a message that the plan imports. */
   addImport({ queue, homeQueue, stored: { copyFor } }: ParsedMessage): void {
     const group = this.#parseGroupTag(copyFor, queue);
     this.#addTarget(queue, group);
@@ -86,7 +83,6 @@ export class Review {
     }
   }
 
-  /** Records a message that the plan leaves on its queue. */
   addStaying({ stored: { copyFor }, homeQueue }: MessageOrigin): void {
     if (copyFor === undefined || homeQueue === "") return;
     const group = this.#parseGroupTag(copyFor, homeQueue);
@@ -103,7 +99,6 @@ export class Review {
     this.#republishesForeign = this.#foreignStayingCount > 0 && !removesInPlace(this.#bq.transport);
   }
 
-  /** Records a message that the plan moves to `target`. */
   async addMove(
     { stored: { copyFor, id }, homeQueue }: MessageOrigin,
     target: string,

@@ -30,7 +30,6 @@ export interface Match {
   readonly message: ParsedMessage;
 }
 
-/** The exceptions of one plan. */
 export interface TimerExceptions {
   /** Returns the matches that the plan should change. */
   filter(matches: readonly Match[]): Promise<readonly Match[]>;

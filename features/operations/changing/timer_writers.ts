@@ -415,7 +415,6 @@ async function* takePlannedTimers(
   }
 }
 
-/** Returns the `Write` that changes the planned timers. */
 function createTimerWrite(
   bq: BabelQueue,
   plannedHashes: Set<string>,

@@ -31,7 +31,6 @@ export function isAccessible(bq: BabelQueue, message: ParsedMessage): boolean {
   return homeQueue === "" || allowedQueues.includes(homeQueue) || allowedQueues.includes(workQueue);
 }
 
-/** Returns false if the client is limited to other queues. */
 export function isQueueAllowed(bq: BabelQueue, queue: string | undefined): boolean {
   const { allowedQueues }: LimitedInternals = bq.internals;
   return allowedQueues?.some((name) => name === queue) ?? true;

@@ -18,7 +18,6 @@ import { parseFilter } from "./parse.ts";
 import { createSlipWatcher } from "./slips.ts";
 import { compileTerm, readFieldValues, valuesAtPath } from "./term.ts";
 
-/** A filter that is ready to test messages. */
 export interface Selection {
   /** True if the filter has no terms, so that every accessible message matches. */
   readonly matchesAll: boolean;
@@ -28,7 +27,6 @@ export interface Selection {
   readonly max: number;
   /** Warnings about encrypted fields and slips. Each call of `matches` may add or remove some. */
   readonly warnings: ReadonlySet<string>;
-  /** Returns true once a message has matched. */
   hasMatched(): boolean;
   matches(message: ParsedMessage): boolean;
   /** Describes a negated term that seems mistyped, judging by the messages so far. */

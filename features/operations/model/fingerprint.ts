@@ -13,7 +13,6 @@ export function digestOfCause(cause: string): string {
   return `#${digest([encodeUtf8(cause)])}`;
 }
 
-/** Returns true if a term's value has the form of a digest. */
 export function isCauseDigest(value: string): boolean {
   return /^#[0-9a-f]{16}$/.test(value);
 }

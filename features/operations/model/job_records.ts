@@ -24,7 +24,6 @@ export interface FoundJob extends Omit<JobStatus, "result"> {
   readonly queue: string | null;
 }
 
-/** Converts a stored job record to its public form. */
 export function foundJobOf(id: string, record: JobRecord): FoundJob {
   const { result: _result, ...status } = statusOf(id, record);
   if (status.progress !== undefined) status.progress = hideIfSealed(status.progress);

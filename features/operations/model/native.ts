@@ -24,7 +24,6 @@ export function toJsonForm(value: unknown): unknown {
   );
 }
 
-/** Reverses {@linkcode toJsonForm}. */
 export function fromJsonForm(jsonForm: unknown): unknown {
   if (Array.isArray(jsonForm)) return jsonForm.map(fromJsonForm);
   if (typeof jsonForm !== "object" || jsonForm === null) return jsonForm;

@@ -145,7 +145,6 @@ export interface Advance {
 /** Makes a plan's changes, at most `rate` per second, and yields the result of each batch. */
 export type Write = (source: Source, rate: number, stop: AbortSignal) => AsyncIterable<Advance>;
 
-/** Maximum length of `Plan.sample`. */
 export const SAMPLE_SIZE = 5;
 
 /** Checks a `max` option: a positive integer or `Infinity`. */

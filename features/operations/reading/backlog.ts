@@ -15,7 +15,6 @@ import { workQueueOf } from "../../redrive/fan_out.ts";
 /** Ends the name of the dead-letter _sub-queue_ that Service Bus keeps for each queue. */
 export const SUB_QUEUE_SUFFIX = "/$deadletterqueue";
 
-/** Options for reading a line. */
 export interface LineReadOptions extends LineRange {
   readonly signal?: AbortSignal | undefined;
   /**

@@ -93,7 +93,6 @@ export const LOOK_CHECKS: Readonly<Record<keyof Look, OptionCheck>> = {
 export interface ScanOptions extends Omit<Look, "where"> {
   /** Maximum number of messages to read. */
   readonly max?: number | undefined;
-  /** The cursor of the message after which the scan starts. */
   readonly after?: string | undefined;
   /** Set if the caller will probably stop early, so that requeueing may replace republishing. */
   readonly shortPass?: ShortPass | undefined;

@@ -15,7 +15,6 @@ import type { Records } from "../../jobs/record_store.ts";
 
 const LOOKUP_TIMEOUT_MS = 5_000;
 
-/** Checks the option `outbox`. */
 export const outboxStore: OptionCheck = (name, value) => {
   // `Object()` makes it safe to read a property of null or undefined.
   if (typeof Object(value).save === "function") return;

@@ -12,7 +12,6 @@ import { workQueueOf } from "../../redrive/fan_out.ts";
 import { queuesWithLine } from "./backlog.ts";
 import { requireClient } from "../model/client_of.ts";
 
-/** The names of a work queue and of the queue that receives its dead letters. */
 export interface QueuePair {
   readonly queue: string;
   readonly deadLetterQueue: string;
@@ -20,7 +19,6 @@ export interface QueuePair {
   readonly unlisted: boolean;
 }
 
-/** The queues that an operation covers. */
 export interface Queues {
   readonly pairs: readonly QueuePair[];
   /** Returns false if the broker does not have the queue. May query the broker. */
@@ -30,7 +28,6 @@ export interface Queues {
 /** Maximum wait for a transport call, such as listing the queues or checking the broker. */
 const CALL_TIMEOUT_MS = 60_000;
 
-/** Validates an option that is a list of queue names. */
 export const queueList: OptionCheck = (name, value) => {
   if (!Array.isArray(value)) refuseOption(name, value, "a list of queue names");
   for (const queue of value) plainName(name, queue);

@@ -151,7 +151,6 @@ export function busiestKeys(live: readonly FoundWorker[]): KeyLoad[] {
     .slice(0, MAX_LISTED_KEYS);
 }
 
-/** Adds up what several workers report about one key. */
 function totalLoadOf(loads: readonly KeyLoad[]): KeyLoad {
   const { inLine: _, ...total } = loads.reduce((sum, load) => ({
     // If the key is at its cap in any worker, that worker's report supplies the other fields.

@@ -24,7 +24,6 @@ import {
 } from "./recent.ts";
 import { deferredUrns, unhandledUrns } from "./urns.ts";
 
-/** Everything that is known about one queue. */
 export interface Facts {
   readonly counts: TimedQueueStats;
   /**

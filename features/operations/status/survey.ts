@@ -19,7 +19,6 @@ import { type FoundWorker, workersIn } from "../reading/workers.ts";
 /** Maximum number of queues that one operation checks. */
 export const MAX_SURVEYED = 20;
 
-/** What is known about a queue's existence and consumers. */
 export interface QueueCheck {
   /** A sentence for the user, if the broker does not have or list the queue. May suggest a name. */
   readonly absenceText: string | undefined;

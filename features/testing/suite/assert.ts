@@ -6,7 +6,6 @@
 
 import { isBytes } from "../../../core/bytes.ts";
 
-/** A failed assertion. */
 export class SuiteError extends Error {
   override readonly name: string = "SuiteError";
 }

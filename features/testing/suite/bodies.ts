@@ -22,7 +22,6 @@ export function text(body: Uint8Array): string {
   return decoder.decode(body);
 }
 
-/** Overrides for the fields of {@linkcode envelope}. */
 export interface EnvelopeOverrides {
   readonly urn?: string;
   readonly id?: string;

@@ -19,7 +19,6 @@ export type Expect = (condition: boolean, expectation: string) => void;
  */
 const MAX_EARLY_RETURNS = 100;
 
-/** Adds checks to a transport's `publish` and to its subscriptions. */
 export function withConformanceChecks(transport: Transport, expect: Expect): Transport {
   return withOverrides(transport, {
     async publish(queue, messages, options) {

@@ -19,7 +19,6 @@ import {
 } from "./fixture.ts";
 import { settleOne } from "../settle_one.ts";
 
-/** Publishes `count` messages, each with a different key, and returns their ids. */
 async function publishWithDistinctKeys({ bq }: Client, count: number): Promise<string[]> {
   const items = Array.from({ length: count }, (_, n) => ({
     message: URN,
@@ -36,7 +35,6 @@ function rollPercent(id: string, attempt: number): number {
   return hash % 100;
 }
 
-/** Receives and acknowledges at least `count` messages from the queues, and returns their ids. */
 async function receiveAndAckIds(
   fixture: Fixture,
   queues: readonly string[],

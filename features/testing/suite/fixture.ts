@@ -40,13 +40,11 @@ export function simulateWork(ms: number): Promise<void> {
   return systemClock.sleep(ms);
 }
 
-/** A client, and the events that it emitted. */
 export interface Client {
   readonly bq: BabelQueue;
   readonly events: Recorder;
 }
 
-/** A running worker. */
 export interface RunningWorker {
   /** Stops the worker gracefully, and waits until it has stopped. */
   stop(): Promise<void>;
@@ -87,7 +85,6 @@ export class Fixture {
     this.policy = sampleTransport.policy;
   }
 
-  /** The dead-letter queue of the test's queue. */
   get deadLetterQueue(): string {
     return this.policy.deadLetterQueue(this.queue);
   }
@@ -180,7 +177,6 @@ export class Fixture {
     return { subscription, receiving, take };
   }
 
-  /** Receives and acknowledges `count` messages, and returns their raw deliveries. */
   async receiveAndAck(queue: string, count: number): Promise<Delivery[]> {
     const { subscription, take } = await this.subscribe(queue);
     const acknowledged: Delivery[] = [];
@@ -225,7 +221,6 @@ export class Fixture {
     if (errors.length > 0) throw errors[0];
   }
 
-  /** Fails if any value that a transport returned has violated the `Transport` interface. */
   assertNoViolation(): void {
     if (this.#firstViolation !== undefined) check(false, this.#firstViolation);
   }
@@ -263,7 +258,6 @@ export async function waitForCount(
   }
 }
 
-/** Awaits a promise, and fails if that takes longer than `timeoutMs`. */
 export async function withTimeout<T>(
   promise: Promise<T>,
   operation: string,

@@ -133,7 +133,6 @@ export interface SuiteFeatures {
   readonly skip?: Readonly<Record<string, string>>;
 }
 
-/** Features with every default filled in. */
 export type ResolvedFeatures = Required<SuiteFeatures>;
 
 export const DEFAULT_FEATURES: ResolvedFeatures = {

@@ -16,7 +16,6 @@ import { settleOne } from "../settle_one.ts";
 /** Workers extend a lease halfway through, so this lease survives a 3 s stall of the process. */
 const MIN_SAFE_LEASE_MS = 8_000;
 
-/** The wait before each call of `extend`. */
 const WAIT_BEFORE_EXTEND_MS = 200;
 
 /** Returns the lease duration for the tests in which a lease must not be lost. */

@@ -51,7 +51,6 @@ function expectedRoute(fixture: Fixture, options: BabelQueueOptions): OffRoute {
   return poison.off === "retry" && fixture.policy.retry === "impossible" ? "drop" : poison.off;
 }
 
-/** Checks that the dead-letter queue has one dead letter for each body. */
 async function expectDeadLetters(fixture: Fixture, bodies: readonly Uint8Array[]): Promise<void> {
   const unmatchedBodies = new Map(bodies.map((body) => [toStoredText(body), body]));
   for (const { body } of await fixture.receiveAndAck(fixture.deadLetterQueue, bodies.length)) {

@@ -16,7 +16,6 @@ const RESTART_TIMEOUT_MS = 120_000;
 /** Maximum time for which a handler keeps its message in flight while the broker restarts. */
 const MAX_BLOCK_MS = 10_000;
 
-/** Retries a publish until the broker confirms it, and returns the confirmed message's id. */
 async function publishUntilConfirmed(fixture: Fixture, { bq }: Client): Promise<string> {
   let id = "";
   await eventually(`a publish to '${fixture.queue}' is confirmed`, async () => {

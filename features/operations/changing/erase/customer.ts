@@ -24,7 +24,6 @@ export type Owner = "customer" | "shared" | "other" | "unknown";
 /** What one message has in the field of one `data.*` term. */
 export interface FieldReading {
   readonly condition: Condition;
-  /** True if the field has the customer's id. */
   readonly hasId: boolean;
   /** True if the field has a readable value that is not the customer's id. */
   readonly hasOtherId: boolean;

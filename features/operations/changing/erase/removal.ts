@@ -186,7 +186,6 @@ export class Removal {
   }
 }
 
-/** Returns the trees that still have something to erase, or a message. */
 function withWorkLeft(trees: readonly Tree[], messages: readonly Sighting[]): Tree[] {
   const messageIds = new Set(messages.map(({ id }) => id));
   return trees.filter((tree) =>

@@ -70,7 +70,6 @@ export async function survey(erasure: Erasure): Promise<Survey> {
   };
 }
 
-/** Counts what the survey has found to remove. */
 export function countsOf({ messages, trees }: Survey): Counts {
   const counts = new Counts();
   for (const { traits } of messages) counts.add(traits.kind, traits.queue);

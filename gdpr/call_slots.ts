@@ -8,7 +8,6 @@
 /** High enough that a key service's latency adds little to a large call. */
 const MAX_MESSAGES = 1_000;
 
-/** The slots of one publish call. */
 export class CallSlots {
   static readonly #bySignal: WeakMap<AbortSignal, CallSlots> = new WeakMap();
   #freeCount = MAX_MESSAGES;

@@ -8,7 +8,6 @@
 /** An escape has more backslashes if its JSON text was quoted inside another JSON text. */
 const ESCAPE = /\\{1,4}(?:u([\da-f]{4})|\/)/gi;
 
-/** Replaces each escape with the character that it stands for. */
 export function decodeEscapes(text: string): string {
   return text.replace(ESCAPE, (_, hex) => hex ? String.fromCharCode(parseInt(hex, 16)) : "/");
 }

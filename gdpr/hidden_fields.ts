@@ -112,7 +112,6 @@ function leavesContentsOpen(schema: JsonSchema, graph: MarkGraph): boolean {
   return isContainerType && !isObject(schema["properties"]) && graph.steps(schema).length === 0;
 }
 
-/** Returns true if a payload has a value at `keys`. */
 export function hasField(data: unknown, keys: FieldKeys): boolean {
   const value = keys.reduce((outer, key) => isContainer(outer) ? outer[key] : undefined, data);
   return value !== undefined;

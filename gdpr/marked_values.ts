@@ -193,7 +193,6 @@ export function pathOf(value: MarkedValue): string {
   return formatKeys(keysOf(value));
 }
 
-/** Joins names and indexes into a path. */
 export function formatKeys(keys: readonly (string | number)[]): string {
   return keys.reduce<string>(
     (path, key) => typeof key === "number" ? `${path}[${key}]` : memberPath(path, key),
@@ -201,7 +200,6 @@ export function formatKeys(keys: readonly (string | number)[]): string {
   );
 }
 
-/** Reads the current value from the payload. */
 export function readField({ holder, key }: MarkedValue): unknown {
   return holder[key];
 }

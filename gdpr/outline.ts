@@ -29,7 +29,6 @@ export interface Span {
   readonly end: number;
 }
 
-/** A span, and the JSON text that takes its place. */
 export interface Replacement extends Span {
   readonly json: string;
 }

@@ -49,7 +49,6 @@ export interface UnprotectOptions {
   readonly bigint?: boolean;
 }
 
-/** Validates the option {@linkcode UnprotectOptions.acceptClear}. */
 export const acceptClearCheck: OptionCheck = (name, value) => {
   if (typeof value !== "function") flag(name, value);
 };
@@ -164,13 +163,11 @@ export async function unprotect(
   );
 }
 
-/** The result of decrypting a payload. */
 export interface DecryptionResult {
   /** The marked values, now unencrypted. A value inside another marked value is not listed. */
   readonly values: readonly MarkedValue[];
   /** The subset of `values` that arrived unencrypted. */
   readonly clear: readonly MarkedValue[];
-  /** The JSON text of each value that was decrypted. */
   readonly decryptedJson: ReadonlyMap<MarkedValue, string>;
   /** Returns the plaintext values for redaction, even if a handler has since changed its data. */
   readonly getPlaintexts: () => unknown[];

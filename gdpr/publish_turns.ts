@@ -16,7 +16,6 @@ export interface Turn {
   end(): void;
 }
 
-/** The turns of one `gdpr` plugin. */
 export class PublishTurns {
   /** For each queue and key, resolves when its latest turn and all earlier ones have ended. */
   readonly #lastTurns: Map<string, Promise<unknown>> = new Map();

@@ -12,7 +12,6 @@
 import { orUndefined } from "../core/thrown.ts";
 import { decodedOffsets, decodeEscapes } from "./escapes.ts";
 
-/** The replacement for a personal value. */
 export const REDACTED = "[redacted]";
 
 /** Matching this many characters of a value is enough, as parsers and databases truncate values. */

@@ -35,7 +35,6 @@ export interface PluginEncryption extends Encryption {
   recallMarks(urn: string): Promise<Marks | undefined>;
 }
 
-/** A message as one `gdpr` plugin sees it. */
 export interface CheckedMessage {
   readonly urn: string;
   /** Missing if a tool calls the plugin without a client. */
@@ -227,7 +226,6 @@ class Coverage {
     this.#encryptions = encryptions;
   }
 
-  /** Returns true if any plugin has a schema for the message's URN. */
   async isUrnKnown(): Promise<boolean> {
     return this.#message.marks !== undefined || (await this.#loadOtherMarks()).some(Boolean);
   }

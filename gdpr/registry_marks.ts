@@ -12,7 +12,6 @@ import { Marks } from "./places.ts";
 
 const marksBySchema: WeakMap<JsonSchema, Marks> = new WeakMap();
 
-/** Returns the analysis of one of the registry's schemas. */
 export function marksOfRegistry(schema: JsonSchema): Marks {
   if (!marksBySchema.has(schema)) marksBySchema.set(schema, new Marks(schema));
   return marksBySchema.get(schema)!;

@@ -14,7 +14,6 @@ import { listPossibleCodes } from "./conflicts.ts";
 import type { SqlRunner } from "./executor.ts";
 import { rethrowAfter } from "./failover.ts";
 
-/** A store's table, and how to create it. */
 export interface MigrationAdvice {
   /** The table's name without its schema, or the prefix that a store's tables share. */
   readonly table: string;
@@ -42,7 +41,6 @@ export function adviseMigration(error: unknown, { table, call }: MigrationAdvice
   });
 }
 
-/** Wraps a runner so that {@linkcode adviseMigration} sees the error of each statement. */
 export function withMigrationAdvice(db: SqlRunner, advice: MigrationAdvice): SqlRunner {
   const adviseAndRethrow = rethrowAfter((error) => adviseMigration(error, advice));
   return {

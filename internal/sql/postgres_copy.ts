@@ -13,7 +13,6 @@ interface CopyStream {
   readonly _readableState?: { readonly ended: boolean };
 }
 
-/** The COPY statements of one transaction. */
 export interface Copies {
   /** The stream of each COPY query, or an empty placeholder until the server responds. */
   readonly streams: Map<object, CopyStream>;
@@ -21,7 +20,6 @@ export interface Copies {
   readonly hasIdleTimeout: boolean;
 }
 
-/** The COPY state of each transaction, keyed by the transaction's `client`. */
 export const copiesByClient: WeakMap<object, Copies> = new WeakMap();
 
 /** Records a query as a COPY if it is marked `streaming` or later resolves with a stream. */

@@ -10,7 +10,6 @@ import { checkOptions } from "../util/option_checks.ts";
 import { checkTableName, type SqlExecutor, type SqlRunner } from "./executor.ts";
 import { queryStoreRows, quotedName, storedName } from "./names.ts";
 
-/** The validated name and schema of a table. */
 export interface TableName {
   readonly table: string;
   readonly schema: string | undefined;
@@ -85,7 +84,6 @@ export async function findExistingPostgresParts(
   return new Set(rows.map((row) => row["part"]));
 }
 
-/** Returns the error for a row that is missing a column that the query selected. */
 export function missingColumnError(row: object): BabelQueueError {
   return new BabelQueueError(
     "invalid_option",

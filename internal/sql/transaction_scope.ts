@@ -51,7 +51,6 @@ export class TransactionScope {
     return new BabelQueueError("closed", "Cannot run a statement: its transaction has ended");
   }
 
-  /** Ends the transaction because its connection was lost. */
   markConnectionLost(cause: unknown): void {
     this.#isConnectionLost = true;
     this.#endReason ??= new ConnectionError(
@@ -60,7 +59,6 @@ export class TransactionScope {
     );
   }
 
-  /** Throws if the transaction has ended. */
   throwIfEnded(): void {
     if (this.#endReason !== undefined) throw this.endedError;
   }

@@ -15,7 +15,6 @@ import { isWorkerd } from "./workerd.ts";
  */
 const MAX_SLEEP_MS = 1_000;
 
-/** A callback that is scheduled for a point in time. */
 export interface Deadline {
   /** Due time, in milliseconds of `Clock.elapsed`. */
   readonly atMs: number;
@@ -62,7 +61,6 @@ export class Deadlines {
     this.#clock = clock;
   }
 
-  /** The number of pending deadlines in the list. */
   get size(): number {
     return this.#snapshotEntries().length;
   }

@@ -30,7 +30,6 @@ export function sqlCodeOf(error: unknown): unknown {
   return code === "ERR_POSTGRES_SERVER_ERROR" ? Object(error).errno : code;
 }
 
-/** Returns true if a statement failed because its table does not exist. */
 export function isMissingTable(error: unknown): boolean {
   const code = sqlCodeOf(error);
   // SQLite uses one code for most errors, so its error is recognized by the message.

@@ -7,7 +7,6 @@
  */
 
 export interface Tick {
-  /** The name of the schedule that published the tick. */
   readonly name: string;
   /** The tick's time, in Unix milliseconds. */
   readonly atMs: number;

@@ -57,7 +57,6 @@ const headerGetter: Getter = {
   keys: (carrier) => Object.keys(carrier),
 };
 
-/** Returns everything that is registered with the API. */
 export function registry(): ContextRegistry {
   return (globalThis as { [REGISTRY_KEY]?: ContextRegistry })[REGISTRY_KEY] ?? {};
 }
@@ -88,7 +87,6 @@ class Values implements Context {
 /** The empty context. */
 export const ROOT_CONTEXT: Context = /* @__PURE__ */ new Values(/* @__PURE__ */ new Map());
 
-/** Returns the context of the current call. */
 export function activeContext(): Context {
   return registry().context?.active() ?? ROOT_CONTEXT;
 }

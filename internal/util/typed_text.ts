@@ -63,7 +63,6 @@ function trimInvisible(text: string): string {
   return text.slice(start, end);
 }
 
-/** Escapes the characters that would be invisible in a log. */
 export function escapeInvisible(text: string): string {
   return text.replace(
     /[^\S ]|[\p{Cc}\u200b-\u200f\u2060]/gu,

@@ -113,7 +113,6 @@ interface Providers extends ContextRegistry {
   readonly metrics?: { getMeter(name: string, version?: string, scope?: ScopeOptions): Meter };
 }
 
-/** Returns the providers that are currently registered. */
 export const providers: () => Providers = registry;
 /** The context key of the active span. The API creates the same symbol from this name. */
 const SPAN_KEY = Symbol.for("OpenTelemetry Context Key SPAN");
@@ -136,12 +135,10 @@ export function registeredMeter(schemaUrl?: string): Meter | undefined {
   return providers().metrics?.getMeter(SCOPE_NAME, undefined, { schemaUrl });
 }
 
-/** Returns the active span of `context`, if it has one. */
 export function spanOf(context: Context): Span | undefined {
   return context.getValue(SPAN_KEY) as Span | undefined;
 }
 
-/** Returns a copy of `context` whose active span is `span`. */
 export function withSpan(context: Context, span: Span): Context {
   return context.setValue(SPAN_KEY, span);
 }
@@ -151,7 +148,6 @@ export function withRemoteSpan(context: Context, spanContext: SpanContext): Cont
   return withSpan(context, new RemoteSpan(spanContext));
 }
 
-/** Returns a copy of `context` that has no active span. */
 export function withoutSpan(context: Context): Context {
   return context.deleteValue(SPAN_KEY);
 }

@@ -68,7 +68,6 @@ type Operation = "send" | "process" | "settle";
  * `consumerGroup`, or the operation. `verb` is the operation too, but with `publish` for `send`.
  */
 type ValueSource = keyof MessageFacts | "system" | "group" | "operation" | "verb";
-/** Maps each attribute name to the source of its value. */
 type AttributeSources = Readonly<Record<string, ValueSource>>;
 
 /** The names and rules of one version of the contract. */
@@ -92,7 +91,6 @@ interface ContractTable {
   readonly deadLettered: string;
   /** The operation reported by the counters of events, such as retries and dead letters. */
   readonly settle: Operation;
-  /** True if the dead-letter counter has the reason as an attribute. */
   readonly hasDeadLetterReason: boolean;
   /** True if an attribute is omitted when its value is blank, such as a missing queue or id. */
   readonly omitsBlank: boolean;
@@ -223,7 +221,6 @@ export class Conventions {
     this.#detectedSystem = (this.#detectedSystem ?? system) === system ? system : GENERIC_SYSTEM;
   }
 
-  /** Returns the name and the options with which to start a span. */
   span(operation: "send" | "process", facts: MessageFacts): { name: string; options: SpanOptions } {
     const words = this.table.spanName.map((source) => this.#resolveValue(source, operation, facts));
     const attributes = this.#buildAttributes(this.table[operation], operation, facts);

@@ -42,13 +42,11 @@ const LAG_BUCKETS_SECONDS = [...BUCKETS_SECONDS, 30, 60, 300, 900, 3_600, 14_400
 const MAX_DISTINCT_NAMES = 1_000;
 const MAX_ERROR_TYPES = 100;
 
-/** Records a client's metrics. */
 export interface Instruments {
   /** Calls `send`, and counts the message as sent or failed, unless it proves to be `unsent`. */
   measurePublish(message: PublishContext, send: () => Promise<string>): Promise<string>;
   /** Calls `work`, and records the delivery, the message's age (lag) and the handler's duration. */
   measureHandler(ctx: HandlerContext, clock: Clock, work: () => Promise<void>): Promise<void>;
-  /** Updates the metrics for a client event, if there are any for its type. */
   recordEvent(event: BabelQueueEvent): void;
 }
 
@@ -77,7 +75,6 @@ function countedEvents(
   ];
 }
 
-/** Creates the counters and histograms, and returns the methods that record to them. */
 export function createInstruments(meter: Meter, conventions: Conventions): Instruments {
   const sentCounter = meter.createCounter("messaging.client.sent.messages", {
     description: "Messages published, including failed publishes",

@@ -15,7 +15,6 @@ import { type SpanContext, type SpanOptions, type Tracer, withRemoteSpan } from 
 import { spanIdOf, traceIdOf } from "./ids.ts";
 import { producerSpanOf } from "./traceparent.ts";
 
-/** A span that is about to start. */
 export interface PendingSpan {
   readonly tracer: Tracer;
   readonly name: string;

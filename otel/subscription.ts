@@ -29,7 +29,6 @@ const CLIENT_SPAN_KIND = 2;
 export class HandlerSpans {
   readonly #spans: WeakMap<Delivery, SpanContext> = new WeakMap();
 
-  /** Remembers `span` as the handler span of the delivery that `ctx` belongs to. */
   record(ctx: HandlerContext, span: Span): void {
     const delivery = deliveryOf(ctx);
     if (delivery !== undefined) this.#spans.set(delivery, span.spanContext());
@@ -136,7 +135,6 @@ function commonAttributes({ system }: Conventions, operation: string, queue: str
   };
 }
 
-/** Ends a span, and marks it as failed if there is an error. */
 function endSpan(conventions: Conventions, span: Span, error?: unknown): void {
   if (error !== undefined) recordFailure(conventions, span, error);
   span.end();

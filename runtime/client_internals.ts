@@ -14,7 +14,6 @@ import type { ClientParts } from "./client_parts.ts";
 import { deadLetterQueueOf } from "./delivery/dead_letters.ts";
 import type { Registration } from "./registration.ts";
 
-/** Creates the value of a client's `internals`. */
 export function createInternals(parts: ClientParts, registration: Registration): ClientInternals {
   const { transport, options, connection, companion, publisher, router, runner, pool } = parts;
   const { clock, limits, maxAttempts, stallAfterMs, queue, random } = options;

@@ -26,7 +26,6 @@ import { countQueue, type InspectionDeps } from "./inspect.ts";
 import { Publisher } from "./publish/publisher.ts";
 import { WorkerPool } from "./worker/worker_pool.ts";
 
-/** The parts of one client. */
 export interface ClientParts extends InspectionDeps {
   readonly options: ResolvedOptions;
   readonly hub: EventHub;
@@ -41,7 +40,6 @@ export interface ClientParts extends InspectionDeps {
   readonly companion: CompanionSlot | undefined;
   /** The schedules that this client has declared, by name. */
   readonly schedules: Map<string, ScheduleTarget>;
-  /** Delivers an event to the hub. */
   readonly emit: (event: BabelQueueEvent) => void;
   /** Returns the topic or address that feeds a queue, if it has one. */
   readonly sourceOf: (queue: string) => string | undefined;

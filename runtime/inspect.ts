@@ -26,7 +26,6 @@ const PEEK_OPTION_CHECKS = { max: integer(1), after: text };
 /** Maximum wait for each response from the transport. */
 const RESPONSE_TIMEOUT_MS = 30_000;
 
-/** The parts of a client that `peek` and `size` need. */
 export interface InspectionDeps {
   readonly transport: Transport;
   readonly connection: Connection;

@@ -17,7 +17,6 @@ import type { ClientParts } from "./client_parts.ts";
 import { addPlugin } from "./delivery/handler.ts";
 import type { Lifecycle } from "./lifecycle.ts";
 
-/** Registers the handlers and plugins of one client. */
 export class Registration {
   readonly #parts: ClientParts;
   readonly #lifecycle: Lifecycle;

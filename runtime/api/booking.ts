@@ -66,7 +66,6 @@ export interface BookingResult {
   readonly states: readonly WindowState[];
 }
 
-/** A store that may be able to book. */
 export interface BookingStore extends RateLimitStore {
   /**
    * Resolves to undefined, with nothing counted, if this store cannot book: its `take` has been

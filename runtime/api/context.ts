@@ -168,7 +168,6 @@ export interface Slot extends Pick<MessageContext, "untimed" | "lastWrite" | "tu
   isOutermost(middleware: unknown): boolean;
 }
 
-/** The values from which the worker creates a {@linkcode MessageContext}. */
 export interface ContextParts {
   readonly message: Pick<HandlerContext, "urn" | "messageId" | "traceId">;
   readonly delivery: Delivery;
@@ -323,7 +322,6 @@ export class MessageContext implements HandlerContext {
     this.#parts.run.checkKeys?.(this.data, decrypted);
   }
 
-  /** Lets a plugin report to the client's event listeners. */
   emit(event: BabelQueueEvent): void {
     this.#parts.emit(event);
   }
@@ -356,7 +354,6 @@ export class MessageContext implements HandlerContext {
     return this.#parts.slot?.waiting;
   }
 
-  /** True if a user's middleware wraps the handler. */
   get hasUserMiddleware(): boolean {
     return this.#parts.slot?.hasUserMiddleware === true;
   }
@@ -465,7 +462,6 @@ export class MessageContext implements HandlerContext {
     return new MessageContext({ ...this.#parts, inTrace, readEnvelope: () => this.envelope });
   }
 
-  /** Returns a copy of this context with a different payload. */
   with(data: unknown): MessageContext {
     return new MessageContext({ ...this.#parts, data, readEnvelope: () => this.envelope });
   }

@@ -92,7 +92,6 @@ export interface MessageOrigin {
    * is the definition of one of the client's handlers, if any.
    */
   readonly definition?: MessageDefinition<unknown, unknown> | undefined;
-  /** All plugins of the client. */
   readonly plugins: readonly Plugin[];
   /** In a publish, the caller's fields that are neither declared nor in the validator's output. */
   readonly hiddenFields?: readonly FieldKeys[] | undefined;

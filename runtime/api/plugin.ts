@@ -144,7 +144,6 @@ export interface Plugin {
   attach?(client: { readonly transport: string; emit(event: BabelQueueEvent): void }): void;
 }
 
-/** A plugin's `check` hook. */
 export type PayloadCheck = NonNullable<Plugin["check"]>;
 
 /** A function that wraps every handler: a plugin with only `handle`. */

@@ -152,7 +152,6 @@ export type ScheduleOptions = Pick<MessageOptions, "queue" | "key" | "headers" |
 
 type ChecksByOption<Options> = { readonly [Name in keyof Required<Options>]: OptionCheck };
 
-/** The check for an option that accepts any value. */
 export const acceptAnyValue: OptionCheck = () => {};
 const checkObject: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
@@ -217,12 +216,10 @@ function isPlainObject(value: unknown): value is Readonly<Record<string, unknown
   return prototype === null || Object.getPrototypeOf(prototype) === null;
 }
 
-/** One check for each option of `publishMany`. */
 export const SEND_CHECKS: ChecksByOption<SendOptions> = {
   timeoutMs: duration(1),
   signal: abortSignal,
 };
-/** One check for each option of `publishRaw`. */
 export const RAW_CHECKS: ChecksByOption<PublishRawOptions> = {
   key: checkMessageKey,
   delayMs: duration(0),
@@ -230,7 +227,6 @@ export const RAW_CHECKS: ChecksByOption<PublishRawOptions> = {
   headers: checkHeaders,
   ...SEND_CHECKS,
 };
-/** One check for each option of `publish`. */
 export const PUBLISH_CHECKS: ChecksByOption<PublishOptions> = {
   ...RAW_CHECKS,
   queue: plainName,

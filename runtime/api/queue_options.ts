@@ -38,7 +38,6 @@ export interface QueueOrder {
   readonly flow: Flow;
 }
 
-/** One queue of a run. */
 export interface ResolvedQueue {
   readonly queue: string;
   readonly flow: Flow;
@@ -49,7 +48,6 @@ export interface ResolvedQueue {
 /** The `max` of a limit that is never full, and only carries pauses. See `yieldLimitOf`. */
 export const UNREACHABLE_MAX = 1_000_000_000;
 
-/** Returns the names in the option `queues` or `priority`. */
 export function queueNamesOf(option: Queues | undefined): string[] {
   // Unlike `map`, `Array.from` also visits the holes of a sparse array.
   return Array.isArray(option) ? Array.from(option) : Object.keys(option ?? {});

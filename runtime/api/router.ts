@@ -93,7 +93,6 @@ export interface HandleBatchOptions extends HandleOptions {
   readonly maxWaitMs?: number;
 }
 
-/** A handler with the options that it was registered with. */
 export interface HandlerRoute {
   readonly urn: string;
   readonly handler: Handler<unknown> | BatchHandler<unknown>;
@@ -107,7 +106,6 @@ export interface HandlerRoute {
   readonly onFinalFailure: HandleOptions["onFinalFailure"];
   /** A built-in middleware that wraps all plugins. Only the handler of a job has one. */
   readonly around: Middleware | undefined;
-  /** Set for a batch handler. */
   readonly batch: BatchRoute | undefined;
 }
 
@@ -133,7 +131,6 @@ export class Router {
   readonly #routesByUrn: Map<string, HandlerRoute[]> = new Map();
   /** The largest `maxSize` of each queue's batch handlers. */
   readonly #maxBatchSizes: Map<string | undefined, number> = new Map();
-  /** The queues that have a handler for single messages. */
   readonly #singleMessageQueues: Set<string | undefined> = new Set();
   /** Caches the results of `nearestUrn` until a handler is added. */
   readonly #nearestUrnCache: Map<string, string | undefined> = new BoundedMap(MAX_CACHED_URNS);
@@ -148,7 +145,6 @@ export class Router {
     return [...this.#routesByUrn.values()].flat();
   }
 
-  /** Returns true if `queue` has a handler that takes single messages, not batches. */
   hasSingleMessageHandler(queue: string): boolean {
     return this.#singleMessageQueues.has(undefined) || this.#singleMessageQueues.has(queue);
   }

@@ -120,7 +120,6 @@ export interface ConsumeResult {
   readonly returned: number;
 }
 
-/** Options of one worker. */
 export interface WorkerOptions {
   readonly queue: string;
   /** The resolved options that decide when a message may start, such as concurrency and limits. */

@@ -11,10 +11,8 @@ import { queueOf } from "./message.ts";
 import { queueNamesOf } from "./queue_options.ts";
 import type { HandlerRoute } from "./router.ts";
 
-/** The result of `internals.summary()`. */
 export type ClientSummary = ReturnType<ClientInternals["summary"]>;
 
-/** What a schedule publishes, and to which queue. */
 export interface ScheduleTarget {
   readonly name: string;
   readonly urn: string;

@@ -4,7 +4,6 @@
  * @module
  */
 
-/** The function that creates each broker's transport. */
 export type FactoryName =
   | "memory"
   | "redis"
@@ -38,7 +37,6 @@ export const URL_SCHEMES: readonly UrlScheme[] = [
   },
 ];
 
-/** Returns the name of the function that creates the transport for `url`, if there is one. */
 export function factoryNameFor(url: string): FactoryName | undefined {
   return URL_SCHEMES.find(({ pattern }) => pattern.test(url))?.factory;
 }

@@ -107,7 +107,6 @@ export class ActiveDelivery {
   placement: Placement = EMPTY_PLACEMENT;
   /** Set once the message has failed for good. Any further run calls `onFinalFailure`. */
   finalFailure: FinalFailure | undefined;
-  /** The latest outcome. */
   outcome: Outcome | undefined;
   /** The current run, or else the latest one. */
   run: Run | undefined;
@@ -232,7 +231,6 @@ export class ActiveDelivery {
     return Math.max(this.startedAtMs, this.run?.progressAtMs ?? 0);
   }
 
-  /** Returns the fields that identify this message in an event. */
   eventFields(): EventSubject {
     const { urn, messageId, reconciled, neverSettled } = this.message;
     return {
@@ -246,5 +244,4 @@ export class ActiveDelivery {
   }
 }
 
-/** Why a delivery is being settled. */
 export type SettleCause = Exclude<Outcome["kind"], "neverSettled">;

@@ -52,7 +52,6 @@ export interface BatchOwner {
   yieldBeforeHandler(member: BatchMember, run?: BatchMember["run"]): Promise<void> | undefined;
   /** Runs `work` so that its publishes are attributed to the handler of these messages. */
   runAsBatchHandler(contexts: readonly MessageContext[], work: () => Promise<void>): Promise<void>;
-  /** Times out the runs of these members immediately. */
   timeOutNow(members: readonly BatchMember[]): Promise<void>;
   /** Returns true if a failure of this member would not be retried. */
   isLastAttempt(member: BatchMember): boolean;

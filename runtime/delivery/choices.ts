@@ -29,7 +29,6 @@ export interface Choices {
   readonly resubscribe: "atOnce" | "afterRequeues" | "afterClose";
   /** True if a requeue waits for pending receives, whose messages come after the requeued ones. */
   readonly requeueAwaitsReceives: boolean;
-  /** Maximum number of messages to prefetch. */
   readonly maxPrefetch: number;
   /** The fraction of the prefetch that must be free to justify a receive that only prefetches. */
   readonly refillFraction: number;

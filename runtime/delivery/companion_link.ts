@@ -36,7 +36,6 @@ import type { ConsumeResult, WorkerOptions } from "../api/run_options.ts";
 import type { ActiveDelivery } from "./active_delivery.ts";
 import type { Decision, Outcome } from "./decision.ts";
 
-/** What a companion needs from its client. */
 export interface CompanionHost {
   readonly transport: Transport;
   readonly clock: Clock;
@@ -49,7 +48,6 @@ export interface CompanionHost {
   connect(signal: AbortSignal): Promise<void>;
 }
 
-/** What a companion needs from a worker. */
 export interface CompanionWorker {
   readonly options: WorkerOptions;
   readonly client: Pick<
@@ -104,7 +102,6 @@ export interface DeclaredSchedule {
 /** What `run` returns for a skipped tick. A plugin could return any value other than a symbol. */
 export const SKIPPED: unique symbol = /* @__PURE__ */ Symbol.for("bq.skipped");
 
-/** A client's interface to its companion. */
 export interface CompanionLink {
   readonly scheduler: {
     schedule(declared: DeclaredSchedule, client: ClientInternals): Promise<void>;

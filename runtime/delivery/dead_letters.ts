@@ -27,7 +27,6 @@ export function writesDeadLetters(
     options.onUnknownUrn === "dead_letter";
 }
 
-/** Returns the decision to publish `bytes` to our dead-letter queue. */
 export function toDeadLetterQueue(
   input: DecisionInput,
   reason: DeadLetterReason,

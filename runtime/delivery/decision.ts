@@ -55,7 +55,6 @@ export interface Subject {
   readonly random: number;
 }
 
-/** The outcome of the work on a delivery. */
 export type Outcome =
   /** The handler returned. */
   | { readonly kind: "handled" }
@@ -86,7 +85,6 @@ export type Outcome =
   /** The worker has prefetched more messages than it can start soon. */
   | { readonly kind: "surplus"; readonly unstarted?: true };
 
-/** A write that failed. */
 export interface FailedWrite {
   /** The settlement that needed the write, such as a dead letter. */
   readonly settlement: Settlement;
@@ -116,7 +114,6 @@ export interface DecideOptions {
   readonly onUnknownUrn?: UnknownUrnStrategy | undefined;
   /** Maximum number of attempts, including the first. It is at least 1. */
   readonly maxAttempts: number;
-  /** True when dead-lettering is on. */
   readonly deadLetter: boolean;
   /**
    * A name turns dead-lettering on and null turns it off. Undefined derives the name from the
@@ -125,7 +122,6 @@ export interface DecideOptions {
   readonly deadLetterQueue?: string | null | undefined;
   /** Replaces the broker's default suffix when the name is derived. */
   readonly deadLetterSuffix?: string | undefined;
-  /** Adds the stack trace of an error to its dead letter. */
   readonly deadLetterStack?: boolean | undefined;
   /** The backoff, and the maximum local delay. */
   readonly retry: Backoff;
@@ -133,14 +129,12 @@ export interface DecideOptions {
   readonly unknownUrnReleaseDelayMs: number;
 }
 
-/** Everything that a decision is made from. */
 export interface DecisionInput {
   readonly subject: Subject;
   readonly policy: SettlementPolicy;
   readonly options: DecideOptions;
 }
 
-/** How and when a delivery is settled. */
 export interface Decision {
   /** What the transport tells the broker. */
   readonly settlement: Settlement;

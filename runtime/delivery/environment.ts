@@ -20,7 +20,6 @@ import type { ClientIsolation } from "../isolation/client_isolation.ts";
 import type { TimeSlice } from "./time_slice.ts";
 import type { Tally } from "./waits.ts";
 
-/** What a client provides to each of its workers. */
 export interface ClientEnvironment {
   readonly transport: Pick<Transport, "policy" | "subscribe">;
   /**
@@ -47,7 +46,6 @@ export interface ClientEnvironment {
   readonly warned: Set<string>;
 }
 
-/** The client's dependencies, together with the options and state of one worker. */
 export interface DeliveryEnvironment extends ClientEnvironment, WorkerOptions {
   /** How the worker behaves on this broker. */
   readonly choices: Choices;

@@ -101,7 +101,6 @@ export interface Dispatch {
   readonly suspect: Suspicion | undefined;
 }
 
-/** The handlers and settings that `examine` consults. */
 export interface ExaminationRules {
   readonly router: Router;
   /** The behaviour that differs between brokers. */
@@ -109,13 +108,11 @@ export interface ExaminationRules {
   readonly options: ResolvedOptions;
 }
 
-/** A problem with a message that is reported as a `warning` event. */
 export interface ExaminationWarning {
   readonly code: WarningCode;
   readonly message: string;
 }
 
-/** The result of {@linkcode examine}. */
 export interface Examination {
   readonly message: MessageFacts;
   /** What happens next: the dispatch to a handler, or the outcome if no handler may run. */

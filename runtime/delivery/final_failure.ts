@@ -22,7 +22,6 @@ import { createContext } from "./handler.ts";
 import { readForHandler } from "./long_integers.ts";
 import type { Run } from "./run.ts";
 
-/** The timeout of one call of `onFinalFailure`. */
 export const HOOK_TIMEOUT_MS = 30_000;
 
 /** Returns the failure to pass to the hook; undefined if it is not final or there is no hook. */

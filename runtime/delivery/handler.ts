@@ -83,7 +83,6 @@ export interface HandlerRunner {
   readonly copyFor: ContextParts["copyFor"];
 }
 
-/** The parts of a worker's environment that a run uses. */
 interface RunEnvironment {
   readonly runner: HandlerRunner;
   readonly router: Router;
@@ -166,7 +165,6 @@ function withInnerExtend(wrapper: Subscription, inner: Subscription): Subscripti
   };
 }
 
-/** Creates the `ctx` that a run's middleware and its handler or hook receive. */
 export function createContext(
   { runner, router, mode }: RunEnvironment,
   active: ActiveDelivery,

@@ -14,7 +14,6 @@ import type { Delivery, Subscription } from "../../transports/kit/transport.ts";
 /** Minimum wait between two tries to extend a lease, unless the lease expires sooner. */
 const MIN_EXTEND_INTERVAL_MS = 20;
 
-/** A delivery, and the subscription that can extend its lease. */
 interface LeasedDelivery {
   readonly delivery: Delivery;
   readonly subscription: Subscription;

@@ -13,7 +13,6 @@ export interface Location {
   readonly outer: Location | undefined;
 }
 
-/** A node in the tree of the issues' paths. */
 interface IssueNode {
   readonly depth: number;
   readonly children: Map<string, IssueNode>;

@@ -7,7 +7,6 @@
 
 import type { WorkerOptions } from "../api/run_options.ts";
 
-/** The behaviour that depends on how a worker was started. */
 export interface Mode {
   /** True if the worker stops at an empty queue, a manual pause or a long dependency outage. */
   readonly endsWithQueue: boolean;

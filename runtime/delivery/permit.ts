@@ -32,7 +32,6 @@ export class Permit {
   }
 }
 
-/** The permits for one run of a delivery. */
 export class RunPermits {
   /** The permit of the message's key. */
   key: Permit | undefined;

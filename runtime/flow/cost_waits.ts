@@ -30,7 +30,6 @@ export class CostWaits {
     return this.#nextInLine.size;
   }
 
-  /** Returns the total cost that waits under a name. */
   totalOf(name: string): number {
     return this.#costsByName.get(name)?.values().reduce((sum, cost) => sum + cost, 0) ?? 0;
   }

@@ -11,7 +11,6 @@
 import type { RateLimitOptions } from "../api/flow_options.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 
-/** Why a delivery may not start now. */
 export interface Refusal {
   readonly limit: RateLimitOptions;
   /** The name of the counter, or of the pause, that has refused the delivery. */
@@ -43,7 +42,6 @@ export interface Shortage {
   readonly hasTurn: boolean;
 }
 
-/** Called for each delivery that may not start now. */
 export type Refuse = (active: ActiveDelivery, refusal: Refusal) => void;
 
 /** A limit, its index in a `Placement`'s keys and costs, and its name without a key. */

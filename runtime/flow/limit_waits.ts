@@ -56,7 +56,6 @@ interface ReturnSchedule {
   readonly resetAtMs: number;
 }
 
-/** The rate-limited deliveries of one worker. */
 export class LimitWaits {
   readonly costs: CostWaits = new CostWaits();
   /** The latest refusal, and when the last refused message is due. Times are by `Clock.elapsed`. */

@@ -11,7 +11,6 @@ import type { Subscription } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
-/** The ordering rules of one worker's queue. */
 export class Order {
   /** The transport's unwrapped subscription, because a plugin's wrapper may omit these fields. */
   source: Pick<Subscription, "lookAhead" | "cumulative" | "ordered" | "fixedWindow"> = {};

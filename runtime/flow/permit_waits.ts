@@ -60,7 +60,6 @@ export interface PermitWaitsOwner {
   starved(): void;
 }
 
-/** What the permits need from the `Backlog`. */
 export interface PermitBacklog {
   readonly limitWaits: Pick<LimitWaits, "dueBy">;
   /** Returns the number of deliveries and batches that need only a slot and a total permit. */
@@ -172,7 +171,6 @@ export class PermitWaits {
     return this.counts.waiting > 0 ? "sharedConcurrency" : undefined;
   }
 
-  /** Creates a holder for this worker's caps. */
   createHolder(link: CompanionLink, onChange: () => void): PermitHolder {
     const { queue, options } = this.#env;
     const name = this.#caps.name ?? queue;

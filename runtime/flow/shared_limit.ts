@@ -301,7 +301,6 @@ export class SharedLimit {
     }
   }
 
-  /** Records the store's answer for a name. */
   remember(name: string, { left, waitMs, unused }: WindowState): void {
     const nowMs = this.#env.clock.elapsed();
     const { pausedUntilMs, shortAtMs, scarceAtMs } = this.#lastAnswers.get(name) ?? {};

@@ -23,7 +23,6 @@ const STARTUP_PERIOD_MS = 5_000;
 export interface Member {
   /** True if a crash in this queue's turn could convict a suspect, and no long job delays it. */
   readonly haltsOthers: boolean;
-  /** Returns the deliveries whose handlers are running. */
   running(): readonly Candidate[];
   /** Returns true if this queue has, or may soon receive, a suspect to run before `suspect`. */
   goesBefore(suspect: Candidate, nowMs: number): boolean;
@@ -52,12 +51,10 @@ export class ClientIsolation {
     return [...this.members].filter((other) => other !== member);
   }
 
-  /** Returns the running deliveries of the other queues. */
   runningInOtherQueues(member: Member): Candidate[] {
     return this.othersThan(member).flatMap((other) => other.running());
   }
 
-  /** Returns true while another queue is running a suspect. */
   hasSuspectRunningElsewhere(member: Member): boolean {
     return this.runningInOtherQueues(member).some(({ placement }) => placement.suspect);
   }

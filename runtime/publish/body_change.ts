@@ -17,7 +17,6 @@ export interface EditableBody {
   toChange(editedBytes: Uint8Array): PublishChange;
 }
 
-/** Decodes the data of a body that was encoded for a publish. */
 export function decodeData(body: Uint8Array): JsonObject {
   return validateBody(body, { bigint: true }).data as JsonObject;
 }

@@ -47,7 +47,6 @@ import { assertKeyAndHeadersFit, assertNameFits } from "./input_limits.ts";
 import type { PublishWarnings } from "./publish_warnings.ts";
 import { validateData } from "./validate_data.ts";
 
-/** The parts of its client that a preparer uses. */
 export interface PreparerEnvironment {
   readonly transport: Transport;
   readonly clock: Clock;

@@ -94,7 +94,6 @@ export class PublishDeadline {
     });
   }
 
-  /** Creates the error for a publish that was called off before it was sent. */
   notSentError(queue: string): Error {
     const { aborted, reason } = this.#callerSignal ?? {};
     const errorOptions = aborted ? { cause: reason as unknown } : undefined;

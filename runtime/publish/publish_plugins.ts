@@ -32,7 +32,6 @@ import { BodyChange, decodeData, type EditableBody } from "./body_change.ts";
 import { assertNameFits } from "./input_limits.ts";
 import type { Outgoing } from "../../transports/kit/transport.ts";
 
-/** Validates each field that a plugin may change. */
 const CHANGE_CHECKS = {
   queue: PUBLISH_CHECKS.queue,
   traceId: PUBLISH_CHECKS.traceId,
@@ -45,7 +44,6 @@ const CHANGE_CHECKS = {
 
 export type PublishPlugin = Plugin & Required<Pick<Plugin, "publish">>;
 
-/** A message that is ready to be sent. */
 export interface Prepared {
   readonly queue: string;
   readonly outgoing: Publishable;
@@ -157,7 +155,6 @@ export class PublishMessage implements PublishContext {
     return { bytes: this.#body, toChange: (editedBytes) => new BodyChange(this, editedBytes) };
   }
 
-  /** Returns a new context for the same message, with further changes applied. */
   with(changes: PublishChange = {}): PublishMessage {
     const editedBody = changes instanceof BodyChange ? changes.bodyFor(this) : undefined;
     if (editedBody) {

@@ -9,7 +9,6 @@ import { type PortabilityFaultListener, warnOnceEach } from "../../core/portable
 import type { Outgoing, Transport } from "../../transports/kit/transport.ts";
 import type { EventHub } from "../api/events.ts";
 
-/** The parts of a client that the warnings use. */
 interface WarningEnvironment {
   readonly transport: Transport;
   readonly hub: EventHub;

@@ -95,7 +95,6 @@ export interface StoreWrite {
   readonly allowsLoneSurrogate?: boolean;
 }
 
-/** The parts of its client that a publisher uses. */
 export interface PublisherEnvironment extends PreparerEnvironment {
   readonly connection: Connection;
   readonly deadlines: Deadlines;

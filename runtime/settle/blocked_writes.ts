@@ -35,7 +35,6 @@ export class BlockedWrites {
     this.#env = env;
   }
 
-  /** The number of blocked writes in flight. */
   get inFlightCount(): number {
     return this.#unansweredWrites.size;
   }

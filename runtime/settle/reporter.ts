@@ -34,7 +34,6 @@ const COMPANION_HINT =
 
 type WithoutSubject<Event> = Event extends EventSubject ? Omit<Event, keyof EventSubject> : never;
 
-/** A mutable `ConsumeResult`. */
 export type Counts = { -readonly [Name in keyof ConsumeResult]: ConsumeResult[Name] };
 
 export class Reporter {

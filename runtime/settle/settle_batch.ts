@@ -12,7 +12,6 @@ import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts
 /** How long to wait for the transport's answers. An answer that arrives later is ignored. */
 const SETTLE_TIMEOUT_MS = 30_000;
 
-/** A settlement on its way to the transport. */
 export interface PendingSettlement extends SettleEntry {
   readonly active: ActiveDelivery;
   readonly cause: SettleCause;

@@ -97,7 +97,6 @@ interface LocalDelay extends PlannedDelay {
   readonly timer: Deadline;
 }
 
-/** The failed writes of one delivery. */
 interface WriteFailures {
   readonly failures: number;
   /** The time of the first failure, by `Clock.elapsed`. */
@@ -142,7 +141,6 @@ export class Settler implements SettleListener {
     this.loops = new ReturnLoops(env.clock);
   }
 
-  /** Number of settlements that wait for {@linkcode Settler.send}. */
   get unsent(): number {
     return this.#unsentSettlements.length;
   }

@@ -41,7 +41,6 @@ export interface Load {
   readonly obstacle: StallReason | undefined;
 }
 
-/** The parts of a `DeliveryManager` that a snapshot reads. */
 export interface LoadParts {
   readonly active: () => ReadonlyMap<Delivery, ActiveDelivery>;
   readonly slots: HandlerSlots;

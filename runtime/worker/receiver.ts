@@ -26,7 +26,6 @@ export class Receiver {
   source: Subscription | undefined;
   /** True until subscribing has succeeded or been given up. */
   isSubscribing = true;
-  /** The number of `receive` calls in flight. */
   openReceiveCount = 0;
   /** The total number of messages that those calls ask for. */
   requestedMessages = 0;

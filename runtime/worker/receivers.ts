@@ -36,7 +36,6 @@ const SUBSCRIBE_TIMEOUT_MS = 30_000;
 /** The timeout for closing a retired subscription while the worker keeps running. */
 const CLOSE_TIMEOUT_MS = 30_000;
 
-/** The worker's environment, plus the client's connection to the broker. */
 export interface ReceiversEnvironment extends DeliveryEnvironment {
   readonly connection: Pick<Connection, "ready" | "backOff" | "connects">;
 }
@@ -53,7 +52,6 @@ export interface ReceiversOwner {
   fatal(): void;
 }
 
-/** The current receiver of one worker, and its retired ones. */
 export class Receivers {
   /** Unset while the worker is unsubscribed, as in a manual pause. On Kafka a pause keeps it. */
   current: Receiver | undefined;

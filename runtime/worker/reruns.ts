@@ -69,7 +69,6 @@ export class Reruns {
     this.backOff = new OutageBackOff(env, (deliveries) => parts.backlog.addAgain(deliveries));
   }
 
-  /** The number of deliveries that wait for another delivery's claim. */
   get awaitingClaim(): number {
     return this.#claimTimers.size;
   }

@@ -51,7 +51,6 @@ export function planShutdown(
   return withEarlierDeadlines({ handlersUntilMs, endsAtMs }, earlier);
 }
 
-/** Combines two plans by taking the earlier of each deadline. */
 export function withEarlierDeadlines(
   plan: ShutdownPlan,
   other: ShutdownPlan | undefined,
@@ -137,7 +136,6 @@ export class ShutdownBudget<Worker> {
   }
 }
 
-/** Creates the abort reason for a handler that a shutdown cuts off. */
 export function createShutdownError(): Error {
   return new BabelQueueError("shutdown", "The worker stopped before the handler ended");
 }

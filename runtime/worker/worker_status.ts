@@ -83,7 +83,6 @@ export class WorkerStatus {
     return isReady ? undefined : `${workerLabel} has not subscribed yet`;
   }
 
-  /** Returns this queue's entry in the client's `health()`. */
   health(state: WorkerState): QueueHealth {
     const { env, gate, receivers, manager } = this.#parts;
     const { paused } = gate;

@@ -32,7 +32,6 @@ const NAME_THE_COMPANION = "Pass --companion or set BQ_COMPANION. If the workers
 
 const FILTER_TERM = /^-?(?:data\..*|urn)[:=~]/;
 
-/** Registers `erase`. */
 export function addErase(program: CommandUnknownOpts, session: Session): void {
   const filterHelp = `the customer's exact id, such as ${shellWord("data.customer=4711")}`;
   program.command("erase")

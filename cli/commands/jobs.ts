@@ -91,7 +91,6 @@ const STATE_COLUMNS: readonly Column<JobDetails>[] = [
 
 const PROGRESS: Column<JobDetails> = { title: "PROGRESS", cell: (job) => jobProgress(job) ?? "" };
 
-/** Registers `jobs` and its subcommands. */
 export function addJobs(program: CommandUnknownOpts, session: Session): void {
   const { out } = session;
   const jobs = program.command("jobs")

@@ -23,7 +23,6 @@ const GUESS_WARNING =
   "so a retry by id may run it again. In that case, pass --companion to specify the workers' " +
   "store.";
 
-/** Registers `retry` under `jobs`. */
 export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {
   jobs.command("retry")
     .description("run failed jobs again, with their failed parts")

@@ -33,7 +33,6 @@ import { warnOfUnreadableTimers } from "../steps/unreadable_timers.ts";
 
 const DEFAULT_PEEK_MAX = 20;
 
-/** Registers `peek`. */
 export function addPeek(program: CommandUnknownOpts, session: Session): void {
   const { out, io: { signal } } = session;
 

@@ -15,7 +15,6 @@ import { UsageError } from "../terminal/exit.ts";
 import { withParsedNumbers } from "../text/exact_numbers.ts";
 import type { Session } from "../setup/session.ts";
 
-/** Registers `publish`. */
 export function addPublish(program: CommandUnknownOpts, session: Session): void {
   const { out, io } = session;
   program.command("publish")

@@ -43,7 +43,6 @@ const DETAIL_COLUMNS: readonly Column<Schedule>[] = [
   { title: "RULE", cell: ({ rule }) => rule ? ruleText(rule) : "-" },
 ];
 
-/** Registers `schedules` and its subcommands. */
 export function addSchedules(program: CommandUnknownOpts, session: Session): void {
   const schedules = program.command("schedules")
     .description("list, run and remove recurring schedules")

@@ -20,7 +20,6 @@ import { columnsFor, printDetails, printWarnings, type Row } from "./stats_outpu
 
 const WATCH_SECONDS = 2;
 
-/** Registers `stats`. */
 export function addStats(program: CommandUnknownOpts, session: Session): void {
   program.command("stats")
     .alias("status")

@@ -80,7 +80,6 @@ const URN_COLUMNS: readonly Column<UrnWork>[] = [
   { title: "TYPICAL", cell: ({ typicalMs }) => runTime(typicalMs), right: true },
 ];
 
-/** Chooses the table's columns for these queues. */
 export function columnsFor(results: readonly Row[]): Column<Row>[] {
   const hasTimers = results.some(({ timers = 0 }) => timers !== 0);
   const hasRates = results.some(({ perMinute }) => perMinute?.handled || perMinute?.failed);

@@ -33,7 +33,6 @@ import { writeExport } from "../steps/write_export.ts";
 
 const QUEUE: Column<{ readonly queue: string }> = { title: "QUEUE", cell: ({ queue }) => queue };
 
-/** Registers `timers` and its subcommands. */
 export function addTimers(program: CommandUnknownOpts, session: Session): void {
   const { out, io: { signal, stdout } } = session;
   const timers = program.command("timers")

@@ -49,7 +49,6 @@ const JOB_COLUMNS: readonly Column<FoundJob>[] = [
   { title: "ERROR", cell: ({ error }) => error?.message ?? "", redacted: true },
 ];
 
-/** Registers `trace`. */
 export function addTrace(program: CommandUnknownOpts, session: Session): void {
   const { out, io: { signal } } = session;
 

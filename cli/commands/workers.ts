@@ -65,7 +65,6 @@ const MAX_RUNNING_ROWS = 10;
 /** Maximum wait for the broker, which may be down even though the companion is up. */
 const CONNECT_TIMEOUT_MS = 3_000;
 
-/** Registers `workers`. */
 export function addWorkers(program: CommandUnknownOpts, session: Session): void {
   const { out, io: { signal } } = session;
 

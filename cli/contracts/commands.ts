@@ -26,7 +26,6 @@ const REGISTRY_HELP = "a registry.json or its folder (default: the config's sche
 /** Shown in the FIELD column for the empty path, which means the whole payload. */
 const WHOLE_PAYLOAD_LABEL = "(payload)";
 
-/** Registers `contracts` and its four subcommands. */
 export function addContracts(program: CommandUnknownOpts, session: Session): void {
   const contracts = program.command("contracts").description(
     "export, compare and describe schemas",

@@ -58,7 +58,6 @@ export function alternativesOf(schema: JsonSchema): readonly JsonSchema[] | unde
   return keyword === "anyOf" || haveDisjointTypes(alternatives) ? alternatives : undefined;
 }
 
-/** Returns true if no two of the schemas allow the same type. */
 export function haveDisjointTypes(schemas: readonly JsonSchema[]): boolean {
   const types = schemas.flatMap(typesOf);
   return new Set(types).size === types.length;

@@ -26,7 +26,6 @@ const SCHEMA_WITH_EMAIL = {
   properties: { email: { type: "string", "x-gdpr-sensitive": "contact" } },
 };
 
-/** A running demo shop. */
 export interface Demo {
   readonly bq: BabelQueue;
   /** Stops the traffic and closes the client. */

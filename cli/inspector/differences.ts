@@ -26,7 +26,6 @@ export interface Difference {
   varies: boolean;
 }
 
-/** Collects the differences of a plan's messages. */
 export class Differences {
   messageCount = 0;
   unchangedCount = 0;

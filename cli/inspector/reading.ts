@@ -63,7 +63,6 @@ const PAGE_SIZE = 50;
 /** How long a message's page searches for the other messages of its trace. */
 const TRACE_TIMEOUT_MS = 2_000;
 
-/** Adds the read-only routes. */
 export function addReadRoutes(app: Hono, site: Site): void {
   const getAndPost = ["GET", "POST"];
   const consents = new Consents(site);

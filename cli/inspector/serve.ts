@@ -68,7 +68,6 @@ export interface ServeOptions
   readonly application?: Application;
 }
 
-/** A running inspector server. */
 export interface InspectorServer {
   /** The URL to open, including the token. */
   readonly url: string;

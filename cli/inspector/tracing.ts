@@ -59,7 +59,6 @@ interface Search {
   readonly progress: { examined: number; queue: string; askedAtMs: number };
 }
 
-/** Adds the `/trace` route. */
 export function addTraceRoutes(app: Hono, site: Site): void {
   const searches = new ExpiringCache<Search>(site.bq.internals.clock, MAX_CACHED_SEARCHES);
 

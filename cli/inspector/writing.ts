@@ -227,7 +227,6 @@ async function findSchedule(site: Site, name: string): Promise<Schedule | undefi
   return (await site.schedules()).find((candidate) => candidate.name === name);
 }
 
-/** Loads the schedule that the request names. */
 async function requireSchedule(c: Context, site: Site): Promise<Schedule> {
   const name = c.req.query("schedule") ?? "";
   return await findSchedule(site, name) ?? throwUnknownSchedule(name);

@@ -110,7 +110,6 @@ function pluginsNamed(plugins: readonly (Plugin | Middleware)[], name: string): 
   );
 }
 
-/** Creates an {@linkcode Application} from the session's config. */
 export async function loadApplication(session: Session): Promise<Application> {
   const { definitions = [], schemas, cipher, plugins: userPlugins = [] } = await session.config();
   const onWarning = (message: string): void => session.out.problem("warning", message);

@@ -46,7 +46,6 @@ export async function transportOf(rawUrl: string): Promise<Transport> {
   return brokerPackage[name]!(url, name === "redis" ? { allowEviction: true } : undefined);
 }
 
-/** Imports the transport package for a URL. */
 export async function importTransport(url: string): Promise<unknown> {
   if (/^memory:/i.test(url)) {
     throw new UsageError(

@@ -12,7 +12,6 @@ import type { HandlerContext, JsonObject, Plugin, PublishContext } from "@bq/cor
 import { type Encryption, markSupportOf, type ToolContext } from "@bq/core/gdpr";
 import { restoreLiterals, withParsedNumbers } from "../text/exact_numbers.ts";
 
-/** A payload after decryption. */
 export interface Decrypted {
   /** The data with parsed numbers. It is the stored object itself if the URN has no marks. */
   readonly data: JsonObject;

@@ -24,7 +24,6 @@ import { Output } from "../terminal/output.ts";
 import { isSameBroker } from "./same_broker.ts";
 import { secretsOf } from "../text/secrets.ts";
 
-/** The options that every command has. */
 export interface GlobalOptions {
   readonly url?: string;
   readonly companion?: string;

@@ -43,7 +43,6 @@ const NOUNS: Readonly<Record<ErasureKind, string>> = {
   parts: "part",
 };
 
-/** Prints what an erasure would remove. */
 export function showErasurePlan(session: Session, bq: BabelQueue, proposal: ErasureProposal): void {
   const { out, companionAddress } = session;
   const { plan, where, queues, dryRun, asks } = proposal;
@@ -77,7 +76,6 @@ export function reportDryRun(session: Session, proposal: ErasureProposal): void 
   if (gaps.length > 0) session.exitCode = EXIT.partly;
 }
 
-/** Prints what an erasure has removed, and what is left. */
 export function reportErasure(
   session: Session,
   proposal: ErasureProposal,

@@ -18,7 +18,6 @@ export interface Range {
   readonly skip?: number | undefined;
 }
 
-/** Returns true if the plan skips any message that the command selected. */
 export function skipsAny({ skipped }: Plan): boolean {
   return Object.values(skipped).some((count) => count > 0);
 }

@@ -39,7 +39,6 @@ export interface Proposal {
   readonly dryRun: boolean;
 }
 
-/** Prints a plan and its warnings. */
 export function showPlan(session: Session, bq: BabelQueue, proposal: Proposal): void {
   const { out } = session;
   const { plan, action, where, dryRun } = proposal;
@@ -61,7 +60,6 @@ export function showPlan(session: Session, bq: BabelQueue, proposal: Proposal): 
   for (const warning of plan.warnings) out.problem("warning", warning);
 }
 
-/** Returns the plan's fields for `--json` output. */
 export function planJson(session: Session, { plan, action, dryRun }: Proposal): object {
   const { queue, count, examined, skipped, targets, notes } = plan;
   return {

@@ -31,24 +31,20 @@ export interface WriterOptions extends Range {
   readonly rate?: number | undefined;
 }
 
-/** Creates the `--yes` option. */
 export function yesOption(): Option<"-y, --yes"> {
   return new Option("-y, --yes", "do not ask for confirmation");
 }
 
-/** Creates the `--dry-run` option. */
 export function dryRunOption(): Option<"--dry-run"> {
   return new Option("--dry-run", "show the plan and change nothing");
 }
 
-/** Creates the `--rate` option. */
 export function rateOption(): Option<"--rate <count>", undefined, undefined, number> {
   return new Option("--rate <count>", "the maximum number of messages per second").argParser(
     positive,
   );
 }
 
-/** Creates the `--keep` option. */
 export function keepOption(): Option<"--keep <file>"> {
   return new Option(
     "--keep <file>",

@@ -27,7 +27,6 @@ export function codeOf(error: unknown): unknown {
   return (error as { readonly code?: unknown } | null | undefined)?.code;
 }
 
-/** Returns the exit code for a command that failed with this error. */
 export function exitCodeOf(error: unknown): number {
   const code = codeOf(error);
   if (error instanceof UsageError || code === "invalid_option") return EXIT.usage;

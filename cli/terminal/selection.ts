@@ -29,7 +29,6 @@ export function whereOption(
   });
 }
 
-/** Creates the `--max` option. */
 export function maxOption(help: string): Option<"-n, --max <count>", undefined, undefined, number> {
   return new Option("-n, --max <count>", help).argParser(count);
 }
@@ -43,7 +42,6 @@ export function receiveOption(): Option<"--receive"> {
   );
 }
 
-/** Creates the `--reveal` option. */
 export function revealOption(): Option<"--reveal"> {
   return new Option(
     "--reveal",
@@ -51,12 +49,10 @@ export function revealOption(): Option<"--reveal"> {
   );
 }
 
-/** Creates the optional argument that selects one message by id. */
 export function idArgument(): Argument<"[id]"> {
   return new Argument("[id]", "the id of one message, as 'bq dlq ls' shows it");
 }
 
-/** An invalid `--where` filter. */
 export class FilterUsageError extends UsageError {
   /** Two lines to print: the filter, and carets under the invalid part. */
   readonly lines: readonly string[];

@@ -8,7 +8,6 @@
 import type { QueueStats } from "@bq/core/operations";
 import { counted } from "./words.ts";
 
-/** The name of one of a queue's counts. */
 export type CountKey = "ready" | "inFlight" | "delayed" | "deadLetters";
 
 /**

@@ -54,7 +54,6 @@ export function noneFound(
   return `No ${state} job${withUrn} was found${scope}.${wildcardHint(urn)}`;
 }
 
-/** Reports that the list of active jobs is empty. */
 export function noJobs(urn: string | undefined): string {
   const withUrn = urn === undefined ? "" : " with this URN";
   return `No job${withUrn} is running or waiting for its parts.${wildcardHint(urn)}`;
@@ -144,7 +143,6 @@ export function progressOf({ progress, lastProgress }: JobDetails): string | und
   return `${jsonText(lastProgress)} (in an earlier attempt)`;
 }
 
-/** Describes what cancelling the job would do. */
 export function cancelEffect(job: JobDetails): string {
   return [effectOnJob(job), effectOnParent(job)].filter(Boolean).join(" ");
 }

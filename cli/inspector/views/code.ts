@@ -90,7 +90,6 @@ export function formatBytes(
   return { text: displayText(masked, MAX_CODE_CHARS), cut: isTruncated };
 }
 
-/** Renders JSON text with syntax highlighting. */
 export function highlightJson(text: string): Html {
   const parts = text.split(JSON_TOKEN).map((part, index) => {
     // `split` puts the captured tokens at odd indexes, and the text between them at even ones.

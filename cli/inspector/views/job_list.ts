@@ -114,7 +114,6 @@ export function jobSearchPage(
   return jobsLayout(site, content, query);
 }
 
-/** Renders the page for a client that has no companion, and therefore no jobs. */
 export function jobsWithoutCompanion(site: Site): Html {
   const text = "Jobs are recorded in a companion store (a database alongside the broker), but " +
     "this inspector has no companion. To see jobs, give the inspector's client the same " +

@@ -156,7 +156,6 @@ function unreadPartsNote(site: Site, { id, unreadPartCount }: JobDetails): Html 
   return html`<p class="notice"><span>${text}</span><a href="${href}">Read all parts</a></p>`;
 }
 
-/** Renders the page that asks the user to confirm cancelling a job. */
 export function cancelPage(site: Site, job: JobDetails): Html {
   const { id, urn, state, queue, parentId } = job;
   const backUrl = site.link("jobs", { id });

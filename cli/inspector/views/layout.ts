@@ -33,10 +33,8 @@ const ICONS = {
   eye: "M2 12c5-9 15-9 20 0-5 9-15 9-20 0zM12 9a3 3 0 1 0 0 6 3 3 0 0 0 0-6z",
 } as const;
 
-/** An icon that `icon` can draw. */
 export type Icon = keyof typeof ICONS;
 
-/** A page's settings for `layout`. */
 export interface PageOptions {
   readonly title: string;
   /**
@@ -253,7 +251,6 @@ export function cachedBrowseResult(
   `;
 }
 
-/** Options for the appearance of `actionButtons`. */
 export interface ActionStyle {
   /** Appended to each button's verb, such as " all". */
   readonly suffix?: string;

@@ -26,7 +26,6 @@ export function lateCancelPage(site: Site, { id, state }: JobDetails): Html {
   return layout(site, { title, parents: [["Jobs", site.link("jobs")], [id, jobUrl]] }, content);
 }
 
-/** Confirms that a schedule was removed. */
 export function scheduleRemovedPage(site: Site, { name, queue, urn }: Schedule): Html {
   const title = "The schedule was removed";
   const text = `'${displayText(name)}' no longer sends ${displayText(urn)} to ${

@@ -24,7 +24,6 @@ import { emptyState, layout, warningList } from "./layout.ts";
 import { axisMaximum } from "./minute_chart.ts";
 import { paged } from "./pager.ts";
 
-/** How often an open page polls for new counts. */
 export const POLL_INTERVAL_MS: number = 2_000;
 
 /** Returns one of a queue's counts, or null instead of a misleading 0 if counting failed. */

@@ -8,7 +8,6 @@
 import { html } from "hono/html";
 import { formatCount, type Html } from "./format.ts";
 
-/** Maximum number of items on a page. */
 export const PAGE_SIZE = 50;
 
 /** The id of the element at which a queue's page shows its list, below the counts and charts. */

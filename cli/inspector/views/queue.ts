@@ -410,9 +410,7 @@ export interface ListView {
   readonly rows: readonly Html[];
   /** True if the rows are sorted newest first, and false if they are in queue order. */
   readonly newest: boolean;
-  /** True on the first page. */
   readonly isFirstPage: boolean;
-  /** True if more messages follow this page. */
   readonly hasMore: boolean;
   /** Where the next page starts. Undefined if the broker cannot continue from a position. */
   readonly cursor: string | undefined;

@@ -110,7 +110,6 @@ function actionButtons(site: Site, schedule: string, queue: string): Html {
   `;
 }
 
-/** Renders the page that asks for confirmation before a schedule is removed. */
 export function removalPage(site: Site, { name, queue, urn }: Schedule, location: Location): Html {
   const title = `Remove the schedule ${displayText(name)}`;
   const timersUrl = site.link("messages", { queue, timers: true });

@@ -468,7 +468,6 @@ export class OutboxRelay {
     await this.#markFailedAndRelease(outcome);
   };
 
-  /** Records the failed rows in the store, and releases the untried rows. */
   async #markFailedAndRelease({ token, failed, toRelease: untried }: Outcome): Promise<void> {
     if (failed.length > 0) await this.#store.failed(token, failed.splice(0));
     if (untried.length > 0) await this.#store.release(token, untried.splice(0));

@@ -48,7 +48,6 @@ export function orderingUnitOf(
   return JSON.stringify([queue, typeof key === "string" ? key : [...key]]);
 }
 
-/** Error codes for which a retry cannot succeed. */
 const NON_RETRYABLE_CODES: readonly string[] = ["unsupported", "invalid_option"];
 /** Error codes that mean that the broker was not reached. */
 const OUTAGE_CODES: readonly string[] = ["connection", "closed"];

@@ -241,7 +241,6 @@ export class Sweep {
     return claimed;
   }
 
-  /** Returns the ids of up to `limit` freed rows that are due. */
   #dueFreedIds(limit: number): string[] {
     const nowMs = systemClock.elapsed();
     const ids: string[] = [];

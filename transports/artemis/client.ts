@@ -98,7 +98,6 @@ interface AmqpLink extends Listenable {
   close(): void;
 }
 
-/** A sending link. */
 export interface AmqpSender extends AmqpLink {
   readonly target?: { readonly address?: string } | null;
   /** The broker's size limit, in bytes. No limit shows as absent, 0, or 8 raw bytes. */

@@ -47,7 +47,6 @@ import {
 } from "./errors.ts";
 import { assertSupported } from "./internals.ts";
 
-/** Maximum backoff between two dials. */
 const MAX_RECONNECT_DELAY_MS = 5_000;
 /** Timeout for one dial, including the wait for the broker's AMQP open frame. */
 const DIAL_TIMEOUT_MS = 10_000;

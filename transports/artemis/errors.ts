@@ -77,7 +77,6 @@ const BROKER_RULES: readonly Rule[] = [
   },
 ];
 
-/** Advice for each kind of TLS failure. */
 const TLS_HINTS = {
   certificate:
     "set 'clientOptions.ca' to the certificate's CA, or 'clientOptions.servername' to the " +
@@ -220,7 +219,6 @@ export function isFull(error: unknown): boolean {
   return /amqp:resource-limit-exceeded|\bAMQ229102\b/.test(messageOf(error));
 }
 
-/** Returns true if a publish failed because the message is too large. */
 export function isTooLarge(error: unknown): boolean {
   return /amqp:link:message-size-exceeded|\bAMQ149005\b/.test(messageOf(error));
 }

@@ -70,7 +70,6 @@ const CONTRACT_PROPERTIES: ReadonlySet<string> = new Set([
   DELAY_PROPERTY,
 ]);
 
-/** The priority of a message that does not set one. */
 const DEFAULT_PRIORITY = 4;
 
 /**

@@ -112,7 +112,6 @@ export interface ResolvedOptions {
   readonly overriddenLogin: Login;
   readonly client: AmqpConnection | undefined;
   readonly scheduler: boolean;
-  /** True if the user has set `scheduler`. */
   readonly isSchedulerExplicit: boolean;
 }
 

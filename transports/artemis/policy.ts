@@ -6,7 +6,6 @@
 
 import type { SettlementPolicy } from "@bq/core/transport";
 
-/** Options of {@linkcode artemisPolicy}. */
 export interface ArtemisPolicyOptions {
   /**
    * True if the broker can schedule messages. If false, the worker delays retries locally.

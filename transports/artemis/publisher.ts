@@ -38,7 +38,6 @@ import type { BrokerConnection } from "./connection.ts";
 import { brokerError, connectionError, isFull, isRefusal, isTooLarge } from "./errors.ts";
 import { creditLimitOf } from "./internals.ts";
 
-/** Maximum number of messages that are sent but not yet confirmed. */
 const MAX_UNCONFIRMED = 2_000;
 
 /**
@@ -65,7 +64,6 @@ interface Attachment {
   readonly link: AmqpSender;
   /** True once the broker has accepted the link. */
   isOpen: boolean;
-  /** The number of messages sent on this link so far. */
   sentCount: number;
 }
 

@@ -34,7 +34,6 @@ import {
 } from "./internals.ts";
 import { authorizationHeader, tokenProvider } from "./connecting/tokens.ts";
 
-/** How long to wait for the service to answer a request. */
 export const ANSWER_TIMEOUT_MS = 20_000;
 
 /** The transport pings the service after receiving nothing for this long. */

@@ -47,7 +47,6 @@ export function classifyError(error: unknown): ErrorKind {
   return KIND_PATTERNS.find(([pattern]) => pattern.test(extractErrorCode(error)))?.[1] ?? "unknown";
 }
 
-/** Returns true if the service rejected a message or a batch as too large. */
 export function isSizeRefusal(error: unknown): boolean {
   return /^MessageSizeExceeded|:message-size-exceeded$/.test(extractErrorCode(error));
 }

@@ -53,7 +53,6 @@ const MAX_TIME_MS = 253_402_300_799_000;
 /** Describes where an outgoing message goes, and which received message it is derived from. */
 export interface PublishTarget {
   readonly queue: string;
-  /** True if the queue uses sessions. */
   readonly sessions: boolean;
   readonly context: Pick<TransportContext, "clock" | "bytes">;
   /** The received message's metadata if it is being republished, as a dead letter or redrive. */

@@ -82,7 +82,6 @@ const LIMIT_LOOKUP_TIMEOUT_MS = 2_000;
 /** After a link is detached (closed), a lock counts as lost unless renewed within this time. */
 const RENEW_TIMEOUT_MS = 2_000;
 
-/** The dependencies that the transport provides to a {@linkcode ServiceBusSource}. */
 export interface SourceSetup {
   readonly sessions: boolean;
   readonly connection: BrokerConnection;

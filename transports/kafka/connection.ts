@@ -59,7 +59,6 @@ const CLOSE_TIMEOUT_MS = 5_000;
 /** The number of connections that share each client. The last to close also closes the client. */
 const connectionCountByClient: WeakMap<KafkaClient, number> = new WeakMap();
 
-/** The clock, the random source for backoff jitter, and the event emitter. */
 export type ConnectionContext = Pick<TransportContext, "clock" | "random" | "emit">;
 
 /** A client and its connection state: up, or lost and redialled until a broker answers. */

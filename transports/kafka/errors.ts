@@ -166,7 +166,6 @@ export function isRefusedCode(code: number | undefined): boolean {
   return code !== undefined && REFUSED_CODES.has(code);
 }
 
-/** Returns true if a write failed because the client could not start a producer. */
 export function isProducerStartFailure(error: unknown): boolean {
   return listCauses(error).some((cause) => cause instanceof UnsentError);
 }
@@ -304,7 +303,6 @@ const TLS_HINTS = {
   noTls: "the port does not speak TLS",
 } as const;
 
-/** Returns true if the error comes from a failed TLS handshake. */
 export function isTlsFailure(error: unknown): boolean {
   return listCauses(error).some((cause) => tlsFailure(cause) !== undefined);
 }
@@ -400,7 +398,6 @@ function hasErrorNamed(error: unknown, name: string): boolean {
 const DEFAULT_READY_TIMEOUT_MS = 15_000;
 const READY_RETRY_INTERVAL_MS = 100;
 
-/** Options of {@linkcode whenReady}. */
 export interface ReadyOptions {
   /** How long to keep retrying. The default is 15 seconds. */
   readonly timeoutMs?: number;
@@ -431,7 +428,6 @@ export async function whenReady<T>(
   }
 }
 
-/** A write failed because its partition has no leader. */
 export class NoLeaderError extends BabelQueueError {
   /** kafkajs reads this flag. Without it, kafkajs would keep retrying for about ten seconds. */
   readonly retriable: boolean = false;

@@ -423,7 +423,6 @@ function decodeCountHeader(bytes: Uint8Array): string {
   return bytes.length > 64 ? "" : String.fromCharCode(...bytes);
 }
 
-/** The maximum length of a Kafka topic name. */
 export const MAX_TOPIC_NAME_LENGTH: number = 249;
 const TOPIC_NAME_RULE =
   `the name of a Kafka topic has 1 to ${MAX_TOPIC_NAME_LENGTH} characters, each of a-z, A-Z, 0-9, '.', '_' and ` +

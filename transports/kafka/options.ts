@@ -262,7 +262,6 @@ export function withOptionsOfUrl<Options extends KafkaOptions>(
   return withUrlKeys(options, URL_KEYS, ["ssl"]) as Options;
 }
 
-/** The validator of each option. */
 export const CHECKS: Record<keyof KafkaOptions, OptionCheck> = {
   url: text,
   client: checkObject,
@@ -447,7 +446,6 @@ function formatBroker({ host, port = 9_092 }: BrokerHost): string {
 /** The clients that `kafka({ client })` accepts. */
 export type KafkaClientLike = KafkaClient | KafkajsLike;
 
-/** Options of {@linkcode topicsFor}. */
 export interface TopicOptions extends TopicSize {
   /**
    * The delay of each retry tier, in milliseconds.

@@ -8,7 +8,6 @@
 import type { SettlementPolicy } from "@bq/core/transport";
 import { chooseRetryTier } from "./tiers/choose_tier.ts";
 
-/** Options of {@linkcode kafkaPolicy}. */
 export interface KafkaPolicyOptions {
   /** True if retry tiers, the topics on which retries wait for a fixed delay, are configured. */
   readonly tiers: boolean;

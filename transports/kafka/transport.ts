@@ -170,7 +170,6 @@ export function kafka(
 interface OpenState extends SourceSetup {
   /** The queues whose topics `warnAboutTopics` has already checked. */
   readonly checkedQueues: Once;
-  /** Aborted when the transport closes. */
   readonly closed: AbortSignal;
 }
 

@@ -19,7 +19,6 @@ const CHECK_INTERVAL_MS = 1_000;
 /** The deadline signals that belong to copies, each with the clock that times its checks. */
 const clocksByCopyDeadline: WeakMap<AbortSignal, Clock> = /* @__PURE__ */ new WeakMap();
 
-/** Marks a publish's deadline signal as belonging to a copy. */
 export function markCopyDeadline(deadline: AbortSignal, clock: Clock): void {
   clocksByCopyDeadline.set(deadline, clock);
 }

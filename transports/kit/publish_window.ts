@@ -93,7 +93,6 @@ export interface PublishWindowOptions<Message> {
   outcomeOf?(doing: string, cause: unknown, sent: boolean): PublishOutcome;
 }
 
-/** One call of `publish`. */
 interface PublishCall<Message> {
   readonly queue: string;
   /** The call's messages in order, including those that have ended. */

@@ -42,7 +42,6 @@ export interface SubscriptionSetup<Handle> {
   readonly clock: Clock;
   /** The transport's name as it appears in error messages, such as `Service Bus`. */
   readonly title: string;
-  /** Called when the subscription has closed. */
   onClose(): void;
 }
 

@@ -60,7 +60,6 @@ export class Fifo<T> {
     return low;
   }
 
-  /** Removes every item for which `shouldKeep` returns false. */
   retain(shouldKeep: (item: T) => boolean): void {
     this.#items = (this.#items.slice(this.#headIndex) as T[]).filter(shouldKeep);
     this.#headIndex = 0;

@@ -77,7 +77,6 @@ export interface ConsumerSetup {
   readonly receiverQueueSize: number;
   /** The prefix of the consumer's name, which appears in the topic's statistics. */
   readonly name?: string | undefined;
-  /** Called with each message that arrives. */
   arrived(received: PulsarReceived): void;
 }
 

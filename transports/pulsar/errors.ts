@@ -108,7 +108,6 @@ export function isOwnerUnreachable(error: unknown): boolean {
   return error instanceof BabelQueueError && isOwnerUnreachable(error.cause);
 }
 
-/** Returns the text that explains an error. */
 export function reasonOf(error: unknown): string {
   // `fetch` throws a `TypeError` whose `cause` has the real reason, such as a rejected certificate.
   return error instanceof TypeError && messageOf(error.cause ?? "") || messageOf(error);

@@ -10,7 +10,6 @@ import type { SettlementPolicy } from "@bq/core/transport";
 /** Pulsar's subscription types, spelled as in `pulsar-client`. */
 export type PulsarSubscriptionType = "Exclusive" | "Failover" | "Shared" | "KeyShared";
 
-/** Options of {@linkcode pulsarPolicy}. */
 export interface PulsarPolicyOptions {
   /** Decides who delays a retry: the broker on `Shared` and `KeyShared`, otherwise the worker. */
   readonly subscriptionType: PulsarSubscriptionType;

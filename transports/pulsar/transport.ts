@@ -166,7 +166,6 @@ export function pulsar(
   })) as PulsarTransport;
 }
 
-/** Maximum wait for a native client to close. */
 const CLIENT_CLOSE_TIMEOUT_MS = 1_000;
 
 /** The state of an open transport. Its maps and sets are keyed by queue name. */

@@ -44,10 +44,8 @@ import type { RenewableConnection } from "./connecting/token_renewal.ts";
 const MAX_RECONNECT_DELAY_MS = 5_000;
 /** How long to wait for the broker to acknowledge a close. */
 const CLOSE_TIMEOUT_MS = 2_000;
-/** How long to wait for the broker to answer a liveness probe. */
 const PROBE_TIMEOUT_MS = 5_000;
 
-/** Options of a {@linkcode BrokerConnection}. */
 export interface BrokerConnectionOptions {
   /** Opens a connection. It must give up when the signal aborts. */
   dial(signal: AbortSignal): Promise<RabbitConnection>;
@@ -126,7 +124,6 @@ export class BrokerConnection {
     return this.#blockedReason;
   }
 
-  /** An error that explains why there is no connection. */
   get outageError(): ConnectionError {
     return connectionError("reach RabbitMQ", this.#lastError ?? new Error("no connection"));
   }

@@ -137,7 +137,6 @@ export function replyCodeOf(error: unknown): number | undefined {
   return typeof code === "number" ? code : undefined;
 }
 
-/** Returns true if the broker reports that a queue does not exist. */
 export function isMissingQueue(error: unknown): boolean {
   return replyCodeOf(error) === 404 && !isQueueDown(error);
 }
@@ -157,7 +156,6 @@ export function isDisabledQueueType(error: unknown): boolean {
   return /Cannot declare a queue .* of type .*(disabled|not enabled)/.test(asError(error).message);
 }
 
-/** Returns true if an error message says that the broker refused the login. */
 export function isRefusedLogin(errorMessage: string): boolean {
   return REFUSED_LOGIN_PATTERN.test(errorMessage);
 }

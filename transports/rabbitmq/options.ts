@@ -447,7 +447,6 @@ function refuseIfBothSet(
   );
 }
 
-/** The user and password for one connection attempt. */
 export interface Login {
   readonly username: string;
   readonly password: string;
@@ -475,7 +474,6 @@ export function nodesOf({ url }: ResolvedOptions): Node[] {
   }));
 }
 
-/** Formats a node's address for an error message. */
 export function formatNodeAddress({ hostname, port }: Node): string {
   return `${hostname}:${port}`;
 }

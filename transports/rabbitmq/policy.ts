@@ -17,7 +17,6 @@ const MAX_UNSETTLED_MS = 900_000;
 /** Maximum number of messages that a worker prefetches, in addition to those being handled. */
 const MAX_PREFETCH = 1_000;
 
-/** Options of {@linkcode rabbitmqPolicy}. */
 export interface RabbitmqPolicyOptions {
   /**
    * True if the broker can delay a message, through delay queues or a delay exchange. If false,

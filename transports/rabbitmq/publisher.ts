@@ -70,7 +70,6 @@ const QUEUE_SILENT_REASON =
 
 type Entry = PendingPublish<Publication>;
 
-/** The dependencies of a {@linkcode Publisher}. */
 export interface PublisherSetup {
   readonly broker: BrokerConnection;
   readonly queues: Queues;

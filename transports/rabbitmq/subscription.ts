@@ -87,7 +87,6 @@ export interface ConnectionWithQueues {
   readonly queues: Queues;
 }
 
-/** The dependencies of a {@linkcode RabbitmqSource}. */
 export interface SourceSetup extends ReplacementSetup {
   readonly receiving: ConnectionWithQueues;
   readonly guaranteeWarnings: GuaranteeWarnings;

@@ -101,7 +101,6 @@ export interface Script {
   readonly source: string;
 }
 
-/** One invocation of a Lua script. */
 export interface ScriptCall {
   readonly script: Script;
   /** Every key that the script touches. In a cluster, the first key selects the node. */
@@ -111,7 +110,6 @@ export interface ScriptCall {
   readonly args: readonly RedisArgument[];
 }
 
-/** Returns the `EVALSHA` command of a script call. */
 export function toEvalshaCommand({ script, keys, args }: ScriptCall): RedisArgument[] {
   return ["EVALSHA", script.sha, `${keys.length}`, ...keys, ...args];
 }
@@ -170,7 +168,6 @@ export interface ClientWatcher {
   recovered(): void;
 }
 
-/** Creates the clients that the transport owns. */
 export interface OwnClientFactory {
   /**
    * Creates the client for one connection attempt. The caller must call its `connect`, if any.

@@ -170,7 +170,6 @@ export class BrokerConnection {
     return (this.#supervisor.current as OwnClient | undefined)?.defaultWait?.isActive === false;
   }
 
-  /** True if the server is known to refuse the command `INFO`. */
   get isInfoRefused(): boolean {
     return this.#roleCheck.isInfoRefused;
   }
@@ -386,7 +385,6 @@ export class BrokerConnection {
     return this.#pendingProbe?.then(send) ?? send();
   }
 
-  /** Returns an error that explains why no command can be sent. */
   unavailableError(): ConnectionError {
     const cause = this.#lastError ?? new Error("no connection");
     if (this.#hasUserClientEnded) {

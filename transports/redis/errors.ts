@@ -14,7 +14,6 @@ export class UnsentError extends ConnectionError {}
 /** The master accepted a write, but replicas did not confirm it, so a failover may erase it. */
 export class UncertainError extends ConnectionError {}
 
-/** A request to a Sentinel failed. */
 export class SentinelError extends Error {
   /** The `code` of the underlying socket error, if any. */
   readonly code: unknown;
@@ -156,7 +155,6 @@ export function isServerReply(error: unknown): boolean {
 
 const TRANSIENT_KINDS: readonly ErrorKind[] = ["redial", "moving", "later", "lost", "unsent"];
 
-/** Returns true if the failure is temporary, so that a retry may succeed. */
 export function isTransient(error: unknown): boolean {
   return TRANSIENT_KINDS.includes(errorKindOf(error));
 }

@@ -373,7 +373,6 @@ function refuseConflictingServers(options: RedisOptions): void {
   }
 }
 
-/** Throws if an option is set that only the other layout uses. */
 function refuseOtherLayoutOptions(options: RedisOptions, layout: "legacy" | "zset"): void {
   const otherLayoutOptionNames = layout === "zset"
     ? ["processingSuffix"] as const

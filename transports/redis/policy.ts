@@ -8,7 +8,6 @@
 
 import type { CompanionSupport, SettlementPolicy } from "@bq/core/transport";
 
-/** Options of {@linkcode redisPolicy}. */
 export interface RedisPolicyOptions {
   /** The storage layout: `legacy` uses lists, and `zset` is Laravel's layout with sorted sets. */
   readonly layout: "legacy" | "zset";

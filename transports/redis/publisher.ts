@@ -70,7 +70,6 @@ export interface PublishConnection {
   readonly interruptions?: number;
   /** Sends a publish command, and resolves when the write is confirmed. */
   store(command: Command): Promise<unknown>;
-  /** Returns an error that explains why no command can be sent. */
   unavailableError(): ConnectionError;
   /** Resolves when `up` may have changed, or when the signal aborts. */
   ready(signal: AbortSignal): Promise<void>;

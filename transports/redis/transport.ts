@@ -269,7 +269,6 @@ export function redis(
   return transport;
 }
 
-/** The state that the driver keeps while the transport is open. */
 interface OpenState {
   readonly connection: BrokerConnection;
   readonly context: TransportContext;

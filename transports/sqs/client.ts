@@ -53,7 +53,6 @@ export interface OutgoingMessage {
   readonly MessageDeduplicationId?: string;
 }
 
-/** An entry of a batch request that SQS refused. */
 export interface FailedEntry {
   readonly Id?: string;
   readonly Code?: string;

@@ -203,7 +203,6 @@ export class BrokerConnection extends RequestSender {
   #inFlightCount = 0;
   /** The most requests ever in flight together, and so an upper bound on the socket pool's size. */
   #peakInFlightCount = 0;
-  /** How many probes the next attempt to connect will send. */
   #nextProbeCount = 1;
 
   constructor(...args: ConstructorParameters<typeof RequestSender>) {

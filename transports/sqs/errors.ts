@@ -114,7 +114,6 @@ export function isDenied(error: unknown): boolean {
   return ACCESS_DENIED_NAMES.test(errorNameOf(error));
 }
 
-/** Returns true if SQS reports that the queue does not exist. */
 export function isMissingQueue(error: unknown): boolean {
   return MISSING_QUEUE_NAMES.test(errorNameOf(error));
 }
@@ -129,12 +128,10 @@ export function isThrottled(error: unknown): boolean {
   return /Throttl/.test(errorNameOf(error)) && !/Kms/i.test(errorNameOf(error));
 }
 
-/** Returns true if SQS refused an expired session token. */
 export function isExpiredToken(error: unknown): boolean {
   return EXPIRED_TOKEN_NAMES.test(errorNameOf(error));
 }
 
-/** Returns true if SQS refused a message or a request as too large. */
 export function isSizeRefusal(error: unknown): boolean {
   return statusOf(error) === 413 || /TooLong|TooLarge/.test(errorNameOf(error)) ||
     /must be shorter than|cannot be longer than/i.test(messageOf(error));

@@ -264,7 +264,6 @@ export function sizeOfMessage(
   return size;
 }
 
-/** Returns the publish outcome for a message that exceeds the size limit. */
 export function oversizedOutcome(queue: string, bytes: number, limit: number): PublishOutcome {
   return tooLargeOutcome(
     `publish to '${queue}'`,

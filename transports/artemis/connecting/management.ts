@@ -32,7 +32,6 @@ export type Query =
     readonly parameters: readonly unknown[];
   };
 
-/** The results of a series of queries. */
 export interface QueryResults {
   /** One value per query, up to the first query that failed. */
   readonly values: readonly unknown[];

@@ -10,7 +10,6 @@
 import type { Management } from "./management.ts";
 import { type QueueSettings, queuesWhere } from "./settings.ts";
 
-/** The queue that a short name refers to. */
 export interface ShortNameTarget {
   /** The queue's name in the form `address::queue`. */
   readonly fullName: string;
@@ -35,7 +34,6 @@ export async function resolveShortName(
   return { fullName: `${settings["address"]}::${queue}`, settings, divertedTo };
 }
 
-/** Returns the addresses to which diverts forward the messages for `address`. */
 export async function readDivertTargets(
   management: Management,
   address: string,

@@ -23,9 +23,7 @@ import { resolveShortName, shortNameProblem } from "../connecting/short_names.ts
  */
 const GRACE_MS = 250;
 
-/** The queue that receives the copies. */
 export interface CopyTarget {
-  /** The name to send to. */
   readonly name: string;
   /** Undefined if the queue does not exist, or the broker does not report it. */
   readonly settings?: QueueSettings | undefined;

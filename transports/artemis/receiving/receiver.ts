@@ -40,7 +40,6 @@ export const released: Outcome = (native) => native.release();
 export const failed: Outcome = (native) =>
   native.modified({ delivery_failed: true, undeliverable_here: false });
 
-/** The callbacks of a receiver's owner. */
 export interface ReceiverListener {
   onArrival(arrival: Arrival): void;
   /** Called when the link is lost or refused. Its deliveries can no longer be settled. */

@@ -58,7 +58,6 @@ export class Transactions {
     return Uint8Array.from((outcome.value as Typed[])[0]!.value as Uint8Array);
   }
 
-  /** Accepts a delivery in a transaction. */
   accept(id: Uint8Array, delivery: AmqpDelivery): void {
     settleWith(delivery, this.#decode(list(TRANSACTIONAL_STATE, binary(id), list(ACCEPTED))));
   }

@@ -72,7 +72,6 @@ const IS_SIZED: readonly boolean[] = Array.from(
   { length: 256 },
   (_, code) => SKIMMABLE.has(code) && code >= 0xa0,
 );
-/** Maximum nesting of lists and maps that `skim` follows. */
 const MAX_SKIM_DEPTH = 8;
 /** The position of `delivery-count` in the header section. */
 const DELIVERY_COUNT_INDEX = 4;
@@ -219,7 +218,6 @@ interface Cursor {
   readonly bytes: Buffer;
   /** The offset of the next byte. */
   offset: number;
-  /** How many more values are allowed. */
   remainingValues: number;
 }
 

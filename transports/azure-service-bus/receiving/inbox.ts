@@ -20,7 +20,6 @@ const RENEWAL_CHECK_INTERVAL_MS = 250;
 /** A buffered message. Its times are on the monotonic clock, `Clock.elapsed`. */
 interface Entry {
   readonly locked: LockedMessage;
-  /** When the lock expires. */
   lockExpiresAtMs: number;
   /** When to renew the lock, or `Infinity` while a renewal is in flight and after a lost lock. */
   renewAtMs: number;

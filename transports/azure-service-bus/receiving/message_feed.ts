@@ -32,7 +32,6 @@ export interface LockedMessage {
   forget(): void;
 }
 
-/** The dependencies and callbacks of a feed. */
 export interface FeedSetup {
   readonly queue: string;
   readonly connection: Connection;
@@ -48,7 +47,6 @@ export interface FeedSetup {
    * can outlive its link.
    */
   readonly allLocksLost: AbortSignal;
-  /** Called when the service has allowed this login to receive from the entity. */
   onAccessGranted(): void;
   /** Hands a received message to the subscription. */
   onMessage(locked: LockedMessage): void;
@@ -60,7 +58,6 @@ export interface FeedSetup {
 export interface MessageFeed {
   /** How long a receive must wait before the entity counts as empty. */
   readonly minWaitMs: number;
-  /** Resolves when the feed can receive. */
   readonly ready: Promise<void>;
   /** Asks for more messages, so that `count` are outstanding in total. */
   request(count: number): void;

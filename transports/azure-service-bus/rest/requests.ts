@@ -23,7 +23,6 @@ const SAFE_HEADER_NAME = /^(bq-[a-z-]+|traceparent|tracestate)$/;
 const SAFE_HEADER_VALUE = /^[ !#-[\]-~]*$/;
 
 export interface SendRequest {
-  /** The number of messages in the request. */
   readonly count: number;
   readonly headers: Readonly<Record<string, string>>;
   readonly body: Uint8Array<ArrayBuffer> | string;

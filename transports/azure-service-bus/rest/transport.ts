@@ -99,7 +99,6 @@ export function serviceBusRest(
   });
 }
 
-/** The inputs of one publish. */
 interface PublishCall {
   readonly queue: string;
   readonly options: ServiceBusRestOptions;

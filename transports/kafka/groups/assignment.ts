@@ -6,7 +6,6 @@
  * @module
  */
 
-/** A group member and the topics that it subscribes to. */
 export interface Member {
   readonly memberId: string;
   readonly topics: readonly string[];

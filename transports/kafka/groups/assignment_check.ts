@@ -20,12 +20,10 @@ import { unreadRanges } from "./unread.ts";
 /** Minimum time before an inconclusive check is repeated. */
 export const RECHECK_INTERVAL_MS: number = 5_000;
 
-/** The member that an {@linkcode AssignmentCheck} is for. */
 export interface AssignmentCheckSetup {
   readonly client: KafkaClient;
   readonly membership: Pick<Membership, "joined" | "buffer">;
   readonly groupId: string;
-  /** The topics that the member subscribes to. */
   readonly topics: readonly string[];
   readonly clock: Clock;
 }

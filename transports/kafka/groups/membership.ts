@@ -57,7 +57,6 @@ const REFUSAL_TIMEOUT_MS = 30_000;
  */
 const OFFSET_READ_GRACE_MS = 3_000;
 
-/** The settings of a {@linkcode Membership}, and its owner's callbacks. */
 export interface MembershipSetup extends Omit<ReceivedRecordsEvents, "skippedOffsets"> {
   /** Describes the owner's task in error messages, as in `receive from 'orders'`. */
   readonly action: string;

@@ -24,7 +24,6 @@ const NOTE_COMMIT_TIMEOUT_MS = 1_000;
 /** A length limit below this leaves no room for a note. */
 const MIN_NOTE_LENGTH = 128;
 
-/** The settings and dependencies of a {@linkcode NoteKeeper}. */
 export interface NoteKeeperSetup {
   /** The id by which this process names itself in its notes. */
   readonly holder: string;
@@ -37,7 +36,6 @@ export interface NoteKeeperSetup {
   commit(timeoutMs: number): Promise<boolean>;
 }
 
-/** Implements {@linkcode NoteKeeping} for one subscription. */
 export class NoteKeeper implements NoteKeeping {
   readonly holder: string;
   maxLength: number = MAX_NOTE_LENGTH;

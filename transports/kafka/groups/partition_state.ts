@@ -72,7 +72,6 @@ export interface Progress {
    * something is settled or skipped, so that a commit at any offset then counts as an advance.
    */
   committed: bigint | undefined;
-  /** The number of records settled so far. */
   settledCount: number;
   /** How many of the settled records are covered by the last commit's offset or by its note. */
   savedCount: number;

@@ -88,7 +88,6 @@ export interface CommitWindow {
   droppedUncommitted(partition: TopicPartition, count: number): void;
 }
 
-/** The callbacks through which {@linkcode ReceivedRecords} notifies its owner. */
 export interface ReceivedRecordsEvents {
   /** Called when a partition may have a record to deliver. */
   available(): void;
@@ -148,7 +147,6 @@ export class ReceivedRecords {
     return Math.floor(bytes * this.inFlight / Math.max(1, openBytes));
   }
 
-  /** Returns true if the record at this offset is in flight. */
   isInFlight({ topic, partition, offset }: PartitionOffset): boolean {
     const open = this.#partitions.get(keyOf({ topic, partition }))?.open ?? [];
     return open.some(({ records }) => records.some((record) => record.offset === offset));

@@ -22,7 +22,6 @@ import { RecordCursor } from "./record_cursor.ts";
 /** An aborted transaction, as a fetch response lists it. */
 export interface Aborted {
   readonly producerId: bigint;
-  /** The offset of the transaction's first record. */
   readonly firstOffset: bigint;
 }
 

@@ -74,7 +74,6 @@ export function partitionOf(key: string): TopicPartition {
 /** The leader id that a broker reports for a partition that has no leader. */
 export const LEADERLESS = -1;
 
-/** Returns the warning for a topic's partitions that have no leader. */
 export function noLeaderText(topic: string, partitions: readonly number[]): string {
   const which = partitions.length === 1
     ? `partition ${partitions[0]}`

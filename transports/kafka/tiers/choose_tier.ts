@@ -23,7 +23,6 @@ export const DEFAULT_RETRY_TIERS_MS: readonly number[] = Object.freeze([
 export interface Tier {
   /** The tier's number, starting at 1. */
   readonly number: number;
-  /** How long each record waits on the tier. */
   readonly delayMs: number;
 }
 

@@ -15,7 +15,6 @@ export interface Addressee {
   readonly groupId: string;
 }
 
-/** Returns the value of the `bq-copy-for` header. */
 export function copyForHeaderOf({ topic, groupId }: Addressee): string {
   return `${topic}/${groupId}`;
 }

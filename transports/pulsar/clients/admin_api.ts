@@ -499,7 +499,6 @@ export class Admin {
     this.#expiryWarnings.observe(topic, count);
   }
 
-  /** Picks the subscription out of a partition's statistics. */
   findSubscription({ subscriptions = {} }: TopicStats): SubscriptionStats | undefined {
     const name = this.#options.subscription;
     return Object.hasOwn(subscriptions, name) ? subscriptions[name] : undefined;

@@ -53,7 +53,6 @@ export function decodeMessage(frame: Frame, batch?: BatchMember): PulsarReceived
   };
 }
 
-/** Decodes a Base64 field of a frame. */
 export function decodeBase64Field(field: unknown): Uint8Array {
   const bytes = typeof field === "string" ? fromBase64(field) : null;
   if (bytes === null) throw new Error("the broker sent a field that is not Base64");

@@ -20,7 +20,6 @@ export interface BatchMember {
   readonly size: number;
 }
 
-/** A decoded message id. */
 export interface MessageId {
   readonly partition: bigint;
   readonly position: Position;

@@ -25,7 +25,6 @@ const CHECK_INTERVAL_MS = 5_000;
  */
 const FAILED_CHECKS_FOR_OUTAGE = 3;
 
-/** The arguments of an {@linkcode OutageWatch}. */
 export interface OutageSetup {
   readonly topic: Topic;
   readonly context: Pick<TransportContext, "clock" | "emit">;

@@ -45,7 +45,6 @@ export interface InternalStats {
   >;
 }
 
-/** The arguments of {@linkcode readBacklog}. */
 export interface ReadSetup {
   readonly options: ResolvedOptions;
   readonly clock: Clock;

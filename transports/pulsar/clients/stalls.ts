@@ -31,7 +31,6 @@ const MISSING_RECHECK_DELAY_MS = 1_000;
 /** After this many failed checks in a row with no arrival, the statistics count as unreadable. */
 const MAX_FAILED_CHECKS = 3;
 
-/** What the watch needs from a consumer. */
 export interface WatchedConsumer {
   readonly name: string;
   readonly closed: AbortSignal;
@@ -48,7 +47,6 @@ export interface WatchedConsumer {
   resume(): void;
 }
 
-/** The arguments of a {@linkcode StallWatch}. */
 export interface StallSetup {
   readonly consumer: WatchedConsumer;
   readonly topic: Topic;
@@ -70,7 +68,6 @@ export interface StallSetup {
   onStatsUnreadable(error: unknown): void;
 }
 
-/** Watches one consumer for stalls. */
 export class StallWatch {
   readonly #setup: StallSetup;
   /** The ids of the null-value messages that were passed to the worker. */

@@ -27,7 +27,6 @@ interface ConsumerOptions {
   readonly receiverQueueSize: number | undefined;
 }
 
-/** The size of one subscription's consumer. */
 export class ConsumerSize {
   readonly receiverQueueSize: number;
   readonly #subscribeOptions: Book<unknown>["options"];

@@ -52,7 +52,6 @@ export interface LocalNotes {
 }
 
 interface Deaths {
-  /** The property keys of the dead workers. */
   readonly deadWorkerKeys: ReadonlySet<string>;
   /** How many messages the newly dead workers may have been running. 0 if no death is new. */
   readonly orphanCount: number;

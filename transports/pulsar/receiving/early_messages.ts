@@ -22,7 +22,6 @@ interface HeldMessage {
   readonly dueAtMs: number;
 }
 
-/** The early messages of one subscription. */
 export class EarlyMessages {
   readonly #clock: Clock;
   readonly #onDue: (received: PulsarReceived) => void;

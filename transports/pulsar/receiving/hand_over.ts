@@ -30,7 +30,6 @@ const MAX_INTERVAL_MS = 1_000;
  */
 const MAX_SHORT_BACKLOG = 1_000;
 
-/** The parts of a subscription that {@linkcode HandOver} uses. */
 export interface HandOverSetup {
   readonly clock: Clock;
   readonly buffer: ReceiveBuffer;

@@ -18,7 +18,6 @@ import { isUnsupported } from "../errors.ts";
 import type { Arrival, PulsarReceived } from "../message.ts";
 import type { CrashNotes } from "./crash_notes.ts";
 
-/** The parts of the transport that a watch uses. */
 interface WatchSetup {
   readonly connections: Connections;
   readonly notes: CrashNotes;

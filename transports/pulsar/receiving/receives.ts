@@ -26,7 +26,6 @@ const SNAPSHOT_POLL_MS = 2_000;
 /** How far a receive may overrun `waitMs` because the client stalled or messages were skipped. */
 const MAX_OVERTIME_MS = 10_000;
 
-/** The parts of a subscription that its receives use. */
 interface ReceivesSetup {
   readonly book: Book<Arrival>;
   readonly buffer: ReceiveBuffer;
@@ -43,7 +42,6 @@ interface ReceivesSetup {
   countReady(): Promise<number>;
 }
 
-/** The receives of one subscription. */
 export class Receives {
   readonly #setup: ReceivesSetup;
   readonly #book: Book<Arrival>;

@@ -31,7 +31,6 @@ const MAX_IDLE_MS = 5_000;
 
 /** A lock that this connection is acquiring, holding or releasing. */
 interface Lock {
-  /** The number of operations that share the lock. */
   holderCount: number;
   /**
    * When a holder last used the queue, by `Clock.elapsed`. It is `Infinity` while the lock queue is

@@ -32,7 +32,6 @@ import { type Draft, Publication } from "../publishing/publication.ts";
 import type { Publisher } from "../publisher.ts";
 import { routedToOf, withRoutedTo } from "./routed_to.ts";
 
-/** Maximum backoff before a refused copy is published again. */
 const MAX_COPY_BACKOFF_MS = 5_000;
 
 /** A replacement (copy or record) that awaits its confirm. Aborting `abortController` gives up on it. */
@@ -42,7 +41,6 @@ interface PendingReplacement {
   readonly outcome: Promise<PublishOutcome>;
 }
 
-/** The dependencies of {@linkcode Replacements}. */
 export interface ReplacementSetup {
   readonly context: TransportContext;
   readonly options: ResolvedOptions;
@@ -53,7 +51,6 @@ export interface ReplacementSetup {
   readonly byteLimit: { isKnown: boolean };
 }
 
-/** Publishes the replacements of one subscription's messages. */
 export class Replacements {
   readonly #book: Book<Arrival>;
   readonly #setup: ReplacementSetup;

@@ -36,7 +36,6 @@ const CONNECT_TIMEOUT_MS = 5_000;
 /** Captures the kind, host and port of a redirect. An empty host means the replying node's host. */
 const REDIRECT = /^(MOVED|ASK) \d+ (.*):(\d+)$/;
 
-/** The settings and dependencies of a {@linkcode ClusterClient}. */
 export interface ClusterSetup {
   /** The nodes that the user configured. */
   readonly seeds: readonly Address[];

@@ -17,7 +17,6 @@ import type { ServerClient } from "./server.ts";
 /** The timeout of one renewal, and also the longest pause after a failed renewal. */
 const RENEWAL_TIMEOUT_MS = 10_000;
 
-/** The settings and dependencies of {@linkcode renewLogins}. */
 export interface RenewalSetup {
   readonly credentials: CredentialsOption;
   readonly intervalMs: number;

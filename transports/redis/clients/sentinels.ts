@@ -38,7 +38,6 @@ const FAILOVER_TIMEOUT_MS = 10_000;
 const POLL_INTERVAL_MS = 2_000;
 const CONNECT_TIMEOUT_MS = 3_000;
 
-/** The settings and dependencies of {@linkcode Sentinels}. */
 export interface SentinelsSetup {
   /** The Sentinels that the user configured. */
   readonly seeds: readonly Address[];

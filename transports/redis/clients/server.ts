@@ -29,7 +29,6 @@ export function distinctAddresses(addresses: readonly Address[]): Address[] {
   return [...new Map(addresses.map((address) => [formatAddress(address), address])).values()];
 }
 
-/** The settings and dependencies of a {@linkcode ServerClient}. */
 export interface ServerSetup {
   readonly redis: Redis;
   /** Sends commands in place of the client's `callBuffer`. */
@@ -157,7 +156,6 @@ export class ServerClient extends Ioredis implements OwnClient {
     await this.#redis.subscribe(...channels);
   }
 
-  /** Resolves once the connection has closed. */
   untilEnded(): Promise<void> {
     return new Promise((resolve) => this.ended ? resolve() : this.#redis.once("end", resolve));
   }

@@ -27,7 +27,6 @@ export function assertOneSlot(queue: string, keys: readonly string[]): void {
 
 /** The polynomial of CRC-16/XMODEM. */
 const POLYNOMIAL = 0x1021;
-/** Number of slots in a Redis Cluster. */
 export const SLOT_COUNT = 16_384;
 
 /** Returns a key's hash tag, the text in its first `{…}`, or the whole key if there is none. */

@@ -168,7 +168,6 @@ export class Session {
   }
 }
 
-/** Returns true if a later attempt to connect may succeed. */
 function isRetryable(error: Error): boolean {
   return error instanceof ConnectionError ? !error.fatal : !(error instanceof BabelQueueError);
 }

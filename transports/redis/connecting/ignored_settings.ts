@@ -17,7 +17,6 @@ import type { ResolvedOptions } from "../options.ts";
 
 type Settings = Readonly<Record<string, unknown>>;
 
-/** A description of settings that have no effect. */
 export interface IgnoredSetting {
   readonly message: string;
   /** False if a warning is enough. */

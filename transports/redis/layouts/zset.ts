@@ -75,7 +75,6 @@ export function zsetKeys(queue: string, prefix: string = "queues:"): ZsetKeys {
 const NOT_COUNTED: Counting = /* @__PURE__ */ Object.freeze({});
 
 export interface ZsetOptions extends LayoutOptions {
-  /** Prefix of every key. */
   readonly prefix: string;
   /** How a member's `attempts` is raised: by replacing the digits, or by re-encoding the JSON. */
   readonly reserve: "splice" | "cjson";

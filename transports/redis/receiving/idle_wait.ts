@@ -40,7 +40,6 @@ export class IdleReceives<T> {
     this.#clock = clock;
   }
 
-  /** True while any receive is waiting. */
   get isWaiting(): boolean {
     return this.#pauseController !== undefined;
   }

@@ -19,7 +19,6 @@ interface SignedRequest {
   readonly body?: string | Uint8Array<ArrayBuffer>;
 }
 
-/** A response in the form that the SDK expects. */
 interface SdkResponse {
   readonly statusCode: number;
   readonly reason: string;

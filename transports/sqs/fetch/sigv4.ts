@@ -7,7 +7,6 @@
 import { signHmac, toHex } from "@bq/core/transport";
 import type { AwsCredentials } from "../connecting/credentials.ts";
 
-/** A request without its signature. */
 export interface UnsignedRequest {
   readonly method: string;
   /** Must not have a query, because the signature assumes none. SQS calls never have one. */

@@ -77,7 +77,6 @@ export function readRecords(event: SqsEvent): readonly SqsRecord[] {
   return records!;
 }
 
-/** Parses a queue's ARN into the queue's name and the account that owns it. */
 export function parseQueueArn(arn: string): { queue: string; account: string | undefined } {
   const parts = arn.split(":");
   return { queue: parts.at(-1)!, account: /^\d{12}$/.exec(parts.at(-2) ?? "")?.[0] };

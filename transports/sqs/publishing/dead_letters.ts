@@ -33,7 +33,6 @@ import { fifoAttributesOf } from "./fifo.ts";
 /** AWS documents that a new queue can be used only after one second. */
 const NEW_QUEUE_WAIT_MS = 1_000;
 
-/** One dead letter to write. */
 export interface DeadLetter {
   /** The SQS queue on which the message failed. Undefined if a webhook has received it. */
   readonly source: string | undefined;

@@ -80,7 +80,6 @@ interface Writer {
   /** Undefined if the internals of kafkajs cannot be reached. */
   readonly cluster: InnerCluster | undefined;
   readonly connected: Promise<void>;
-  /** The number of writes in flight. */
   writesInFlight: number;
   /** True once the producer takes no new writes. It is disconnected when `writesInFlight` drops to 0. */
   isRetired: boolean;

@@ -407,9 +407,7 @@ interface LivenessOptions {
   readonly consumer: Pick<Consumer, "on">;
   readonly setup: Pick<ConsumerSetup, "sessionTimeoutMs" | "rebalanceTimeoutMs" | "clock">;
   isJoining(): boolean;
-  /** True for a node that has left the cluster. */
   hasNodeLeft(nodeId: unknown): boolean;
-  /** Stops the watchdog. */
   readonly stopSignal: AbortSignal;
 }
 

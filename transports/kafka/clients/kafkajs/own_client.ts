@@ -22,7 +22,6 @@ import { type SocketFactory, Sockets } from "./sockets.ts";
 import type { KafkajsLike } from "./types.ts";
 
 const CONNECT_TIMEOUT_MS = 5_000;
-/** Maximum wait for the user's `credentials` function. */
 const CREDENTIALS_TIMEOUT_MS = 5_000;
 /** The `logLevel` that turns logging off. Everything that matters surfaces as an error or event. */
 const LOG_LEVEL_NOTHING = 0;

@@ -11,7 +11,6 @@ import { NoLeaderError } from "../../errors.ts";
 
 const EMPTY_BYTES = new Uint8Array(0);
 
-/** A record to write, paired with the kafkajs message that represents it. */
 export interface RecordWithMessage {
   readonly record: OutgoingRecord;
   readonly message: KafkajsMessage;

@@ -335,7 +335,6 @@ export function fetchOffsetsAnonymously(module: PlatformaticModule, consumer: Co
   });
 }
 
-/** Commits offsets with their metadata. */
 export type Commit = (offsets: readonly PartitionCommit[]) => Promise<void>;
 
 /** The topics of an `OffsetCommit` request. */

@@ -134,7 +134,6 @@ export interface ClusterHooks {
   readonly allTopics?: boolean;
   /** If true, offset queries omit partitions that have no leader, instead of failing. */
   readonly skipLeaderless?: boolean;
-  /** Called after each metadata refresh. */
   onMetadataRefreshed?(topics: readonly TopicMetadata[]): void;
   /** Decodes a partition's fetched batches, in place of kafkajs. */
   read?(from: PartitionOffset, raw: RawRecords): ReadRecords;
@@ -146,7 +145,6 @@ export interface ClusterHooks {
   mayBeStored?(message: KafkajsMessage): void;
   /** The retention time to send with every commit. */
   readonly offsetRetentionMs?: number | undefined;
-  /** Called when a socket has connected. */
   connected?(socket: Socket): void;
   /** Called when a request on a socket has timed out. `sentAtMs` is a Unix time. */
   timedOut?(socket: Socket, sentAtMs: number): void;

@@ -15,8 +15,8 @@ const ADDED_TAIL = /(?:(?:,"bq_\w+":(?:\d+|"[\w-]*"))+\})?, ?"attempts": ?\d+(?=
 const MAX_TAIL_BYTES = 256;
 
 const COMMA = 0x2c;
-/** Limits on `dead_letter` itself. It has seven members, and other SDKs may add a few. */
-const BLOCK_LIMITS: Required<BodyLimits> = { ...DEFAULT_LIMITS, maxValues: 32 };
+/** The limit on `dead_letter` itself. It has seven members, and other SDKs may add a few. */
+const MAX_BLOCK_VALUES = 32;
 
 /** Like `findExceededLimit`, for a body that a worker receives. */
 export function findLimitOfDelivery(body: Uint8Array, limits: Required<BodyLimits>): string | null {
@@ -41,13 +41,14 @@ export function findLimitOfRecord(body: Uint8Array, limits: Required<BodyLimits>
     exceededLimit;
 }
 
-/** Returns the index of the comma before a final `dead_letter` within `BLOCK_LIMITS`, or -1. */
+/** Returns the index of the comma before a final `dead_letter` within its own limits, or -1. */
 function findFinalBlock(body: Uint8Array): number {
   const name = encodeUtf8('"dead_letter":');
   let start = body.length - name.length;
   while (start > 0 && !(body[start + 1] === name[1] && startsWith(body, name, start))) start--;
   const block = body.subarray(start);
-  if (start <= 0 || findExceededLimit(block, BLOCK_LIMITS) !== null) return -1;
+  const blockLimits = { ...DEFAULT_LIMITS, maxValues: MAX_BLOCK_VALUES };
+  if (start <= 0 || findExceededLimit(block, blockLimits) !== null) return -1;
   // This parses only if the member belongs to the envelope, and not to an object inside it.
   const members: unknown = orUndefined(() => JSON.parse(`{${decodeUtf8Lossy(block)}`));
   return members && Object.keys(members).length === 1 ? body.lastIndexOf(COMMA, start) : -1;

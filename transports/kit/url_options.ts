@@ -6,6 +6,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { isObject } from "../../core/fold.ts";
 import { cleanUrl, findQueryMistake } from "./broker_url.ts";
 import { readSwitch } from "../../internal/util/typed_text.ts";
 
@@ -89,7 +90,7 @@ export function urlAndOptions<Options extends object>(
     if (first === undefined) return ifOmitted as Options;
     return (isUrl ? { url: first } : first) as Options;
   }
-  if (!isUrl || !isNonArrayObject(more) || (more as { url?: unknown }).url !== undefined) {
+  if (!isUrl || !isObject(more) || (more as { url?: unknown }).url !== undefined) {
     const message = first === undefined || first === null
       ? "Cannot use the first argument: the URL is missing, perhaps because its environment " +
         "variable is not set"
@@ -123,16 +124,12 @@ export function withUrlKeys<Options extends object>(
   for (const [name, value] of Object.entries(explicitOptions)) {
     const urlValue = mergedOptions[name];
     if (value !== undefined) {
-      mergedOptions[name] = isNonArrayObject(value) && isNonArrayObject(urlValue)
+      mergedOptions[name] = isObject(value) && isObject(urlValue)
         ? { ...urlValue, ...value }
         : value;
     }
   }
   return mergedOptions as Options;
-}
-
-function isNonArrayObject(value: unknown): value is object {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
 /**

@@ -17,7 +17,7 @@ const MAX_UNION_SIZE = 64;
 /** Long unions are padded to a multiple of this, as a server keeps every statement it prepares. */
 const UNION_SIZE_STEP = 8;
 /** The key used for padding. No queue has it. */
-const PADDING_KEY: Uint8Array = new Uint8Array(KEY_BYTES);
+const PADDING_KEY: Uint8Array = /* @__PURE__ */ new Uint8Array(KEY_BYTES);
 /**
  * The largest `max` for which `countTimers` uses `selectLateral`. Above it, PostgreSQL must know the
  * key when it plans the query, or it may scan the table once per queue.

@@ -22,8 +22,8 @@ const MAX_ROWS = 512;
  */
 const MAX_BYTES = 2_097_152;
 
-const encoder: TextEncoder = new TextEncoder();
-const decoder: TextDecoder = new TextDecoder("utf-8", { ignoreBOM: true });
+const encoder: TextEncoder = /* @__PURE__ */ new TextEncoder();
+const decoder: TextDecoder = /* @__PURE__ */ new TextDecoder("utf-8", { ignoreBOM: true });
 
 /** Encodes a string for storage. All text is stored as UTF-8 bytes. */
 export function bytesOf(text: string): Uint8Array {
@@ -52,7 +52,6 @@ export type RowCondition = (
 
 /** A table with the primary key `id`. */
 export class SqlTable {
-  /** The table's quoted name, for use in a statement. */
   readonly name: string;
   readonly #dialect: SqlDialect;
   /** The name with an index hint, without which MySQL would scan a small table and lock it all. */

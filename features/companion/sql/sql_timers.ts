@@ -36,7 +36,7 @@ const TIMER_COLUMNS = "version, queue, due_at, data";
 const SIZED_TIMER_COLUMNS = "version, queue, due_at, LENGTH(data) AS size, " +
   "CASE WHEN LENGTH(data) <= ? THEN data END AS data";
 /** PostgreSQL compares a length with a 32-bit integer. */
-const MAX_SQL_INTEGER = 2 ** 31 - 1;
+const MAX_SQL_INTEGER = 0x7fff_ffff;
 
 /** On MySQL, a listing reads this many rows first, and then each page is this much larger. */
 const FIRST_PAGE_SIZE = 16;

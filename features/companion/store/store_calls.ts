@@ -22,7 +22,7 @@ import {
 import { isWorkerd } from "../../../internal/util/workerd.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import { isFullError } from "../../../transports/kit/rules.ts";
-import { type CallKind, describeCall, usesTimers } from "./call_kinds.ts";
+import { type CallKind, usesTimers } from "./call_kinds.ts";
 import type { CompanionStore } from "./store.ts";
 
 /** A call's signal aborts after this time. */
@@ -36,7 +36,6 @@ const FAILURE_EXPIRY_MS = 60_000;
 /** A store with hung calls counts as stuck once every call has failed for this long. */
 const STUCK_AFTER_MS = 60_000;
 
-/** One client's access to its store. */
 export class StoreCalls {
   /** True if the last call failed, unless the reason was only that the store is full. */
   isDown = false;
@@ -110,8 +109,7 @@ export class StoreCalls {
       this.#recordSuccess(kind);
       return answer;
     } catch (cause) {
-      const action = describeCall(kind);
-      const text = `Cannot ${action} in the companion (${this.#store.name}): ${messageOf(cause)}`;
+      const text = `Cannot ${kind} in the companion (${this.#store.name}): ${messageOf(cause)}`;
       const error = new ConnectionError(text, { cause });
       // A call that was aborted, or cut off by a shutdown, is no evidence of an outage.
       if (!signal?.aborted && !closing.aborted) this.#recordFailure(kind, error);

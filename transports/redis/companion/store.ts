@@ -41,6 +41,7 @@ import {
   type Script,
   type ScriptCall,
 } from "../client.ts";
+import { concatBytes } from "../layouts/values.ts";
 import { type CompanionKeys, companionKeys, decodeRecord, encodeHead } from "./keys.ts";
 import * as scripts from "./lua/scripts.ts";
 import type { Pushes } from "./own_queues.ts";
@@ -218,7 +219,7 @@ export abstract class ScriptStore implements CompanionStore {
         `${conditions.length}`,
         kind,
         JSON.stringify(fields),
-        joinData(timers),
+        concatBytes(timers.map(({ data }) => data)),
         ...pushes.elements,
         `${pushes.keys.length}`,
       ],
@@ -452,17 +453,6 @@ export abstract class ScriptStore implements CompanionStore {
   ): Promise<readonly RedisReply[]> {
     return this.run(call, signal, kind) as Promise<readonly RedisReply[]>;
   }
-}
-
-/** Joins the timers' data into one argument of `put.lua`. */
-function joinData(timers: readonly StoredTimer[]): Uint8Array {
-  const joined = new Uint8Array(timers.reduce((sum, { data }) => sum + data.length, 0));
-  let offset = 0;
-  for (const { data } of timers) {
-    joined.set(data, offset);
-    offset += data.length;
-  }
-  return joined;
 }
 
 /** Decodes a record that may be missing or empty. Its due time is not read, so 0 stands in. */

@@ -59,7 +59,7 @@ function areSmallOnAverage(values: readonly Uint8Array[]): boolean {
   return totalBytes(values) <= values.length * MAX_AVERAGE_TEXT_BYTES;
 }
 
-function concatBytes(values: readonly Uint8Array[]): Uint8Array {
+export function concatBytes(values: readonly Uint8Array[]): Uint8Array {
   const buffer = new Uint8Array(totalBytes(values));
   let end = 0;
   for (const value of values) {

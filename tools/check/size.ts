@@ -24,18 +24,18 @@ const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts"
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
   ["codec", 'export * from "../core/mod.ts";', 14.7],
   ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 26.3],
-  ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.8],
+  ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.7],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.5],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.4],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 112.1],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 109.1],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 157.7],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.3],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 112],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 109],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 157.3],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    184.1,
+    183.7,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 201.5],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 201.1],
 ];
 
 const withinBudgetLines: string[] = [];

@@ -15,6 +15,7 @@ import {
   fullNameOf,
   listCommands,
   REFERENCE_PAGE,
+  repeatsUsage,
   withCurrentCommands,
 } from "../../tools/docs/cli_commands.ts";
 import { test } from "../fixtures/harness.ts";
@@ -38,6 +39,13 @@ test(
 
 test("flagsIn() finds long and short flags, but ignores quoted text and other programs", () => {
   assert.deepEqual(flagsIn("zcat -f a | bq import - -w 'a -b' --max=1 | jq -r"), ["-w", "--max"]);
+});
+
+test("repeatsUsage() is true only for an example without options or shell syntax", () => {
+  assert.equal(repeatsUsage("bq stats"), true);
+  assert.equal(repeatsUsage("bq dlq groups orders.dlq"), true);
+  assert.equal(repeatsUsage("bq export orders.dlq --out night.ndjson"), false);
+  assert.equal(repeatsUsage("source <(bq completion bash)"), false);
 });
 
 const program = defineProgram();

@@ -16,8 +16,8 @@ export const REFERENCE_PAGE: URL = new URL("../../docs/reference/cli.md", import
 const START_MARKER = '[generated-start]: # "Edit the commands in cli/, then run deno task doc:cli"';
 const END_MARKER = "[generated-end]: #";
 
-/** An option is explained once, under "Shared options", if this many commands have it. */
-const MIN_SHARING_COMMANDS = 4;
+/** A parameter is explained once, under "Shared parameters", if this many commands have it. */
+const MIN_SHARING_COMMANDS = 2;
 
 /** An argument or an option of a command. */
 interface Parameter {
@@ -76,7 +76,7 @@ export function withCurrentCommands(page: string): string {
     START_MARKER,
     "### Global options",
     listOptions(program).map(({ item }) => item).join("\n"),
-    "### Shared options",
+    "### Shared parameters",
     sharedItems.join("\n"),
     ...commands.flatMap((command) => renderCommand(command, sharedItems)),
   ];
@@ -84,12 +84,12 @@ export function withCurrentCommands(page: string): string {
 }
 
 /**
- * Returns the items of the options that many commands describe in the same words. If an option has
+ * Returns the items of the parameters that several commands describe in the same words. If one has
  * several such wordings, as `--max` does, only the most frequent is shared.
  */
 function findSharedItems(commands: readonly CommandUnknownOpts[]): string[] {
-  const options = commands.flatMap(listOptions);
-  return [...Map.groupBy(options, ({ name }) => name).values()].flatMap((uses) => {
+  const parameters = commands.flatMap(listParameters);
+  return [...Map.groupBy(parameters, ({ name }) => name).values()].flatMap((uses) => {
     const wordings = [...Map.groupBy(uses, ({ item }) => item)];
     const [item, sameUses] = wordings.toSorted(([, a], [, b]) => b.length - a.length)[0]!;
     return sameUses.length >= MIN_SHARING_COMMANDS ? [item] : [];
@@ -101,13 +101,13 @@ function renderCommand(command: CommandUnknownOpts, sharedItems: readonly string
   const description = command.description().replace(/^./, (letter) => letter.toUpperCase());
   const aliases = command.aliases().map((alias) => ` Alias: \`${alias}\`.`).join("");
   const { own = [], shared = [] } = Object.groupBy(
-    [...listArguments(command), ...listOptions(command)],
+    listParameters(command),
     ({ item }) => sharedItems.includes(item) ? "shared" : "own",
   );
   const items = own.map(({ item }) => item);
   if (shared.length > 0) {
     const names = shared.map(({ name }) => `\`${name}\``).join(", ");
-    items.push(`- [Shared](#shared-options): ${names}`);
+    items.push(`- [Shared](#shared-parameters): ${names}`);
   }
   const [example = ""] = captureExamples(command);
   return [
@@ -115,9 +115,17 @@ function renderCommand(command: CommandUnknownOpts, sharedItems: readonly string
     `\`bq ${name} ${command.usage()}\``,
     `${toMarkdown(description)}.${aliases}`,
     items.join("\n"),
-    // An example without arguments would only repeat the heading.
-    example === `bq ${name}` ? "" : ["```sh", example, "```"].join("\n"),
+    repeatsUsage(example) ? "" : ["```sh", example, "```"].join("\n"),
   ].filter((block) => block !== "");
+}
+
+/** Returns true if an example only fills in the usage line, with no option and no shell syntax. */
+export function repeatsUsage(example: string): boolean {
+  return /^bq( \w[\w./-]*)+$/.test(example);
+}
+
+function listParameters(command: CommandUnknownOpts): Parameter[] {
+  return [...listArguments(command), ...listOptions(command)];
 }
 
 function listArguments(command: CommandUnknownOpts): Parameter[] {

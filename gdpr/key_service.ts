@@ -10,20 +10,18 @@
  */
 
 import { BabelQueueError } from "../core/errors.ts";
-import { codeOf, messageOf, orUndefined, typeNameOf } from "../core/thrown.ts";
-import { isInstruction, tagAsOutage, toDependencyError } from "../runtime/delivery/outage.ts";
+import { codeOf, messageOf, orUndefined } from "../core/thrown.ts";
+import {
+  indicatesOutage,
+  isInstruction,
+  tagAsOutage,
+  toDependencyError,
+} from "../runtime/delivery/outage.ts";
 import type { Cipher } from "./cipher.ts";
 import { redact } from "./redact.ts";
 
 /** Completes "Cannot …" in the message of an outage's `DependencyError`. */
 const OUTAGE_ACTION = "use the key service";
-
-/** Error codes, names, HTTP statuses and messages that indicate an unreachable or busy service. */
-const OUTAGE_PATTERN =
-  /\b(ECONN\w+|ETIMEDOUT|ENOTFOUND|EAI_AGAIN|E\w+UNREACH|EPIPE|TimeoutError|ThrottlingException|fetch failed|error sending request)\b|^(429|503)$/m;
-
-/** Maximum number of errors examined along a `cause` chain. */
-const MAX_CAUSES = 8;
 
 /** A cipher that decrypts, but has never encrypted, lacks a permission after failing this long. */
 const MISSING_PERMISSION_AFTER_MS = 10_000;
@@ -128,6 +126,7 @@ export class OutageAwareCipher {
       } catch (error) {
         // These errors are conclusive: the value is bad, or the error tells the worker what to do.
         if (codeOf(error) === "decrypt_failed" || isInstruction(error)) throw error;
+        // A cipher that caches keys would pass the health check even while its service is down.
         if (indicatesOutage(error) || (isFirstTry && !await checkHealth())) {
           throw toDependencyError(tagAsOutage(error, OUTAGE_ACTION));
         }
@@ -157,18 +156,4 @@ async function succeeds(call: () => unknown): Promise<boolean> {
   } catch {
     return false;
   }
-}
-
-/**
- * Returns true if the error or one of its causes shows an outage. Such errors skip the health
- * check, which a cipher that caches keys would pass even while its service is down.
- */
-function indicatesOutage(error: unknown): boolean {
-  let link = error as { cause?: unknown; status?: unknown; statusCode?: unknown } | undefined;
-  for (let depth = 0; link && depth < MAX_CAUSES; depth++) {
-    const clues = [codeOf(link), typeNameOf(link), messageOf(link), link.status ?? link.statusCode];
-    if (clues.some((clue) => OUTAGE_PATTERN.test(String(clue)))) return true;
-    link = link.cause as typeof link;
-  }
-  return false;
 }

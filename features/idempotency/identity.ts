@@ -25,6 +25,7 @@ import { parseExactly } from "../../core/numbers.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import { type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
 import { markSupportOf, type MessageOrigin } from "../../runtime/api/marks.ts";
+import { isCertainOutage, toDependencyError } from "../../runtime/delivery/outage.ts";
 import { findGap, type Gap } from "./incomplete_keys.ts";
 import type { IdempotentOptions } from "./options.ts";
 import { isUsableId, keyOfMessage } from "./store.ts";
@@ -37,6 +38,8 @@ export interface Identity {
   readonly consumer?: number | undefined;
   /** The consumer that a worker writes if it cannot decrypt this message. That mark counts too. */
   readonly ciphertextConsumer?: number | undefined;
+  /** Set if an outage prevented decryption, so that a mark of the clear payload cannot match. */
+  readonly outage?: unknown;
   /** Set for an incomplete `key`. */
   readonly gap?: Gap;
 }
@@ -77,8 +80,12 @@ export async function withClearPayload(ctx: HandlerContext, identity: Identity):
   for (const encryption of markSupportOf(plugins, ctx.urn).encryptions) {
     // A plugin that comes before `idempotent` has already decrypted its fields.
     if (encryption === ctx["~encryption"]) continue;
-    const decrypted = await encryption.decrypt(ctx.urn, data).catch(() => undefined);
-    data = decrypted?.exact ?? data;
+    try {
+      data = (await encryption.decrypt(ctx.urn, data))?.exact ?? data;
+    } catch (thrown) {
+      const error = toDependencyError(thrown);
+      if (isCertainOutage(error)) return { ...identity, outage: error };
+    }
   }
   if (data === ctx.data) return identity;
   const consumer = hashOf(nameOfPayload(ctx, data));
@@ -143,9 +150,10 @@ export function assertSameConsumer(
   identity: Identity,
   markedBy: number | undefined,
 ): void {
-  const { id, consumer, gap } = identity;
+  const { id, consumer, gap, outage } = identity;
   // A custom store may return the number as text, or null for none.
   if (consumer === undefined || !markedBy || isOwnMark(Number(markedBy), identity)) return;
+  if (outage !== undefined) throw outage;
   if (gap !== undefined) {
     const finding = gap === "missing"
       ? "'undefined' or '[object …]', and another message"

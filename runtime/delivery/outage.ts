@@ -10,7 +10,14 @@
  */
 
 import { DependencyError } from "../../core/errors.ts";
-import { asError, codeOf, messageOf } from "../../core/thrown.ts";
+import { asError, codeOf, messageOf, typeNameOf } from "../../core/thrown.ts";
+
+/** Error codes, names, HTTP statuses and messages that indicate an unreachable or busy service. */
+const OUTAGE_PATTERN =
+  /\b(ECONN\w+|ETIMEDOUT|ENOTFOUND|EAI_AGAIN|E\w+UNREACH|EPIPE|TimeoutError|ThrottlingException|fetch failed|error sending request)\b|^(429|503)$/m;
+
+/** Maximum number of errors examined along a `cause` chain. */
+const MAX_CAUSES = 8;
 
 /** Maps each tagged error to the action that failed. */
 const failedActions: WeakMap<object, string> = new WeakMap();
@@ -51,4 +58,21 @@ export function toDependencyError(error: unknown): unknown {
   const action = failedActions.get(error as object);
   if (action === undefined) return error;
   return new DependencyError(`Cannot ${action}: ${messageOf(error)}`, { cause: error });
+}
+
+/** Returns true for a `DependencyError`, unless the outage is only a guess from an unknown error. */
+export function isCertainOutage(error: unknown): boolean {
+  if (codeOf(error) !== "dependency") return false;
+  return !failedActions.has(asError(error).cause as object) || indicatesOutage(error);
+}
+
+/** Returns true if the error or one of its causes shows an outage. */
+export function indicatesOutage(error: unknown): boolean {
+  let link = error as { cause?: unknown; status?: unknown; statusCode?: unknown } | undefined;
+  for (let depth = 0; link && depth < MAX_CAUSES; depth++) {
+    const clues = [codeOf(link), typeNameOf(link), messageOf(link), link.status ?? link.statusCode];
+    if (clues.some((clue) => OUTAGE_PATTERN.test(String(clue)))) return true;
+    link = link.cause as typeof link;
+  }
+  return false;
 }

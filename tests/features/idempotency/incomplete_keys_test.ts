@@ -7,7 +7,13 @@
  */
 
 import assert from "node:assert/strict";
-import { BabelQueue, type HandlerContext, type JsonObject, memory } from "@bq/core";
+import {
+  BabelQueue,
+  DependencyError,
+  type HandlerContext,
+  type JsonObject,
+  memory,
+} from "@bq/core";
 import { AesGcmCipher, type Cipher, gdpr } from "@bq/core/gdpr";
 import { idempotent, InMemoryStore, type SqlStore, withTransaction } from "@bq/core/idempotency";
 import { mapProvider } from "@bq/core/schema";
@@ -233,8 +239,27 @@ test("under a key with null, a message runs once if only a later wrapper can dec
     const order = await encryptedOrder('"ada"');
     assert.equal(await deliver("a", order), "ran");
     assert.equal(await deliver("a", order), "skipped");
+    assert.equal(await deliver("b", await encryptedOrder('"bob"')), "dead");
   });
 });
+
+for (const outage of [new Error("connect ECONNREFUSED"), new DependencyError("no key service")]) {
+  test(`under a key with null, a redelivery waits out '${outage.message}'`, () => {
+    const failures: Error[] = [];
+    const cipher: Cipher = {
+      encrypt: (plaintext) => aes.encrypt(plaintext),
+      decrypt: (ciphertext) =>
+        failures.length > 0 ? Promise.reject(failures.pop()) : aes.decrypt(ciphertext),
+    };
+    return withLaterGdpr(cipher, async (deliver) => {
+      const order = await encryptedOrder('"ada"');
+      assert.equal(await deliver("a", order), "ran");
+      failures.push(outage);
+      assert.equal(await deliver("a", order), "skipped");
+      assert.deepEqual(failures, []);
+    });
+  });
+}
 
 test("under a key with null, an earlier gdpr() decrypts each message only once", () => {
   let decryptions = 0;

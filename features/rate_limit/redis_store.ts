@@ -5,13 +5,13 @@
  * @module
  */
 
-import { messageOf } from "../../core/thrown.ts";
+import { uuid } from "../../core/uuid.ts";
 import {
   createCommandSender,
   hasOneServer,
   type RedisStoreClient,
 } from "../idempotency/redis_client.ts";
-import type { BookingStore } from "../../runtime/api/booking.ts";
+import type { BookingStore, BookingWindow } from "../../runtime/api/booking.ts";
 import type { RateLimitStore } from "../../runtime/api/rate_limit_store.ts";
 import { checkOptions, namePart } from "../../internal/util/option_checks.ts";
 import { stepByScript } from "./script.ts";
@@ -30,6 +30,10 @@ export interface RedisRateLimitStoreOptions {
 /** Keys with the same hash tag are on the same server. */
 const HASH_TAG = /^[^{]*\{[^}]+\}/;
 const DEFAULT_PREFIX = "bq:rate:";
+/** The chance that this many random keys are all on one of two servers is 1 in 65,536. */
+const PROBE_LOOKS = 16;
+/** How long the probe's only key exists. */
+const PROBE_PAUSE_MS = 5_000;
 
 /**
  * Counts message starts for rate limits in Redis, by the server's clock. Each limit's name has one
@@ -58,20 +62,41 @@ export function redisRateLimitStore(
     const keys = names.map((name) => prefix + name);
     return send(["EVAL", source, `${keys.length}`, ...keys, stepJson], keys[0]!);
   }));
-  // A function or a wrapper may choose the server by key, and a booking goes to its first key's.
-  let mayHaveSeveralServers = !hasOneServer(client) && !HASH_TAG.test(prefix);
-  // A booking is its own probe: a cluster refuses keys of different slots before the script runs.
+  const hasHashTag = HASH_TAG.test(prefix);
+  // A function or a wrapper may choose the server by key or by caller, which no probe can rule out.
+  const mayBook = hasHashTag || hasOneServer(client);
+  let probe: Promise<boolean> | undefined;
   const probingStore: Required<BookingStore> = {
     ...store,
     async book(booking, signal) {
-      try {
-        return mayHaveSeveralServers ? undefined : await store.book.call(this, booking, signal);
-      } catch (error) {
-        if (!/CROSSSLOT|same (hash )?slot/i.test(messageOf(error))) throw error;
-        mayHaveSeveralServers = true;
-        return undefined;
-      }
+      if (!mayBook || this.take !== store.take) return undefined;
+      const needsProbe = !hasHashTag && booking.windows.length > 1;
+      if (needsProbe && !await (probe ??= keysShareServer(store))) return undefined;
+      return await store.book(booking, signal);
     },
   };
   return probingStore;
+}
+
+/**
+ * Pauses a window, and returns true if scripts with other first keys all see that pause. A proxy may
+ * send a script to its first key's server, where the other keys then seem empty without any error.
+ */
+async function keysShareServer(store: Required<BookingStore>): Promise<boolean> {
+  const newWindow = (): BookingWindow => ({ name: `>probe/${uuid()}`, max: 1, perMs: 1 });
+  const paused = newWindow();
+  try {
+    await store.pause(paused.name, PROBE_PAUSE_MS);
+    const results = await Promise.all(
+      Array.from(
+        { length: PROBE_LOOKS },
+        () => store.book({ windows: [newWindow(), paused], messages: [] }),
+      ),
+    );
+    return results.every((result) => result!.states[1]!.waitMs > 0);
+  } catch {
+    // A cluster refuses keys of different slots. Whatever the cause, `take` is safe, and reports
+    // an error that lasts.
+    return false;
+  }
 }

@@ -14,6 +14,7 @@ import { redisRateLimitStore, type SqlExecutor, sqlRateLimitStore } from "@bq/co
 import { Cluster, Redis } from "ioredis";
 import { sharedRateLimits } from "../../../features/companion/limits/rate_limits.ts";
 import { Names } from "../../../features/companion/store/names.ts";
+import { hasOneServer } from "../../../features/idempotency/redis_client.ts";
 import type { BookingStore } from "../../../runtime/api/booking.ts";
 import { createStore } from "../../../transports/redis/companion/companion.ts";
 import { absentMiniredis, startMiniredis } from "../../fixtures/brokers/miniredis.ts";
@@ -80,6 +81,31 @@ test("without a hash tag, book() declines for a function, which may choose the s
   const windows = [windowOf("a", 1), windowOf("b", 1)];
   assert.equal(await store.book!({ windows, messages: [IN_BOTH_WINDOWS] }), undefined);
 });
+
+test(
+  "behind a proxy that sends a script to its first key's server, book() declines",
+  () =>
+    withRedisUser(async (_, admin) => {
+      // Two databases stand for the servers. `silentEmit` makes the client pass for plain ioredis.
+      const servers = [1, 2].map((db) => admin.duplicate({ db }));
+      const serverByKey = new Map<string, Redis>();
+      const client = {
+        silentEmit() {},
+        call: ([command, ...args]: string[], firstKey: string) =>
+          serverByKey.getOrInsert(firstKey, servers[serverByKey.size % 2]!).call(command!, ...args),
+      };
+      const store: BookingStore = redisRateLimitStore(client);
+      const windows = [windowOf("a", 1), windowOf("b", 1)];
+      try {
+        assert.ok(hasOneServer(client));
+        assert.equal(await store.book!({ windows, messages: [IN_BOTH_WINDOWS] }), undefined);
+        assert.deepEqual(await startsLeft(store, windows), [1, 1]);
+      } finally {
+        await Promise.all(servers.map((server) => server.quit()));
+      }
+    }),
+  { ignore: noRedis },
+);
 
 test(
   "on a cluster without a hash tag, book() declines, and counts nothing",

@@ -152,8 +152,9 @@ export class JobWorker {
       postponedMark?.resolve(!run.isCancelled);
     } finally {
       postponedMark?.resolve(false);
-      // The attempt stops waiting at an abort, but the delivery lasts as long as its handler.
-      if (ctx["~run"].reason) await handling?.catch(() => {});
+      // The attempt stops waiting at an abort, but the delivery lasts as long as its handler, and
+      // fails with the handler's own error unless the job is cancelled.
+      if (ctx["~run"].reason) await (run.isCancelled ? handling?.catch(() => {}) : handling);
     }
   }
 

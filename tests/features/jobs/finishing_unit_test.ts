@@ -8,8 +8,9 @@
 
 import assert from "node:assert/strict";
 import { idempotent, InMemoryStore } from "@bq/core/idempotency";
+import { bytes, text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { JOB, withJobs } from "./fixture.ts";
+import { HOUR, JOB, withJobs } from "./fixture.ts";
 
 const SLOTS = 2;
 
@@ -42,4 +43,34 @@ test("a job that times out is reported as late only when its handler returns", (
     assert.equal(seen.of("lateResult").length, 0);
     await clock.advance(3_000);
     assert.equal(seen.of("lateResult").length, 1);
+  }));
+
+test("a scheduled job that throws after it has lost its overlap lease fails with its own error", () =>
+  withJobs({ maxAttempts: 1 }, async ({ bq, jobs, clock, store, run }) => {
+    let id = "";
+    let abortCode: unknown;
+    jobs.handle(JOB, async (_, ctx) => {
+      id = ctx.messageId;
+      await clock.sleep(20_000);
+      abortCode = ctx.signal.reason?.code;
+      throw new Error("the export is broken");
+    }, { timeoutMs: 60_000 });
+    // Store each lease as that of another tick, which the first renewal then finds.
+    const swap = store.swap.bind(store);
+    store.swap = (swaps, ...others) =>
+      swap(
+        swaps.map(({ expected, timers }) => ({
+          expected,
+          timers: timers.map((timer) => ({
+            ...timer,
+            data: bytes(text(timer.data).replace('"lease":{"token":"', "$&other-")),
+          })),
+        })),
+        ...others,
+      );
+    await bq.schedule("export", { everyMs: HOUR }, JOB, {}, { overlap: "skip" });
+    await run(HOUR + 30_000);
+
+    assert.equal(abortCode, "lease_lost");
+    assert.equal((await jobs.status(id))?.error?.message, "the export is broken");
   }));

@@ -9,6 +9,7 @@
 
 import type { Clock } from "../core/clock.ts";
 import { BoundedMap } from "../internal/util/bounded_map.ts";
+import { JOB_ROW_QUEUE } from "../internal/util/job_row_queue.ts";
 import { nextRowLimit } from "./batch_bytes.ts";
 import { orderingUnitOf } from "./rows.ts";
 import type {
@@ -77,7 +78,10 @@ export class ContractStore implements LeasingOutboxStore {
     }
   }
 
-  /** Leases up to `limit` due rows, each the first of its queue and key. Sets `#notDueCount`. */
+  /**
+   * Leases up to `limit` due rows, each the first of its queue and key. A job's parked row blocks no
+   * later row. Sets `#notDueCount`.
+   */
   #leaseDueRows(rows: readonly OutboxRecord[], limit: number, leaseMs: number): OutboxRecord[] {
     const nowMs = this.#clock.elapsed();
     const records: OutboxRecord[] = [];
@@ -90,7 +94,9 @@ export class ContractStore implements LeasingOutboxStore {
         records.push(record);
         this.#dueAtMs.set(record.id, nowMs + leaseMs);
       }
-      if (orderKey !== undefined) seenKeys.add(orderKey);
+      const isParkedJob = record.queue === JOB_ROW_QUEUE &&
+        this.#dueAtMs.get(record.id) === Infinity;
+      if (orderKey !== undefined && !isParkedJob) seenKeys.add(orderKey);
     }
     return records;
   }

@@ -6,6 +6,7 @@
  * @module
  */
 
+import { JOB_ROW_QUEUE } from "../internal/util/job_row_queue.ts";
 import { orderingUnitOf } from "./rows.ts";
 import type { ListedRow, OutboxDetails, OutboxRecord, OutboxStore, RowOfKey } from "./store.ts";
 
@@ -28,6 +29,8 @@ export class InMemoryOutboxStore implements OutboxStore {
   /**
    * The rows that `firstOfKey` returns: pending rows with no older pending row of the same queue
    * and key. A row is added at the end when it becomes unblocked, and again when it fails.
+   *
+   * Jobs' rows are all here, oldest first, because only the relay knows which of them are parked.
    */
   readonly #unblockedRows: Set<Row> = new Set();
   /** The newest row of each queue and key that has pending rows. */
@@ -46,7 +49,7 @@ export class InMemoryOutboxStore implements OutboxStore {
     const row: Row = { id, body: encoded, queue, details, attempts: 0, error: "" };
     this.#rowsById.set(id, row);
     this.#pendingRows.add(row);
-    const orderingKey = orderingUnitOf({ queue, ...details });
+    const orderingKey = queue === JOB_ROW_QUEUE ? undefined : orderingUnitOf({ queue, ...details });
     const previousRow = orderingKey === undefined ? undefined : this.#newestByKey.get(orderingKey);
     if (previousRow === undefined) this.#unblockedRows.add(row);
     else previousRow.next = row;
@@ -108,8 +111,8 @@ export class InMemoryOutboxStore implements OutboxStore {
       row.attempts++;
       row.error = error;
       // Move the row to the end, so that a relay need not reread it ahead of all the other rows.
-      const wasUnblocked = this.#unblockedRows.delete(row);
-      if (wasUnblocked) this.#unblockedRows.add(row);
+      const mayMove = row.queue !== JOB_ROW_QUEUE;
+      if (mayMove && this.#unblockedRows.delete(row)) this.#unblockedRows.add(row);
     }
     return Promise.resolve();
   }

@@ -433,3 +433,34 @@ testOutbox("a row that was parked after a cancel never reads as a waiting job", 
   assert.equal(await jobs.status(ID), undefined);
   assert.deepEqual(seen.of("warning"), []);
 });
+
+testOutbox("a row that was parked after a cancel blocks no later job", async (fixture) => {
+  const { jobs, clock, relay } = fixture;
+  jobs.handle(JOB, ({ n }) => n);
+  await fixture.commit({}, { n: 1 });
+  await clock.advance(1_000);
+  await fixture.client().jobs.cancel(ID);
+  await relay.drain();
+  await clock.advance(1_000);
+  await fixture.commit({}, { n: 2 });
+  await relay.drain();
+  await work(fixture);
+
+  assert.equal(fixture.rows.pendingCount(), 1);
+  assert.equal((await jobs.status(ID))?.result, 2);
+});
+
+testOutbox("a row that waits for a retry stays ahead of a later row of its id", async (fixture) => {
+  const { jobs, clock, relay } = fixture;
+  jobs.handle(JOB, ({ n }) => n);
+  for (const n of [1, 2]) await fixture.commit({}, { n });
+  fixture.fault = rejectAsStoreDown;
+  await relay.flush();
+  assert.deepEqual(["ob-1", "ob-2"].map((id) => fixture.rows.attemptsOf(id)), [1, 0]);
+  fixture.fault = undefined;
+  await clock.advance(60_000);
+  await relay.drain();
+  await work(fixture);
+
+  assert.equal((await jobs.status(ID))?.result, 1);
+});

@@ -64,6 +64,16 @@ export type Entry =
   | { is: "event"; type: string; text: string; messageId?: string; code?: string }
   /** A parent job has started, and has read the statuses of its parts. */
   | { is: "parent"; round: number; startedAtMs: number; parts: JobStatus[] }
+  /** In the long run, a handler has started to split or join a document. */
+  | { is: "split" | "join"; n: number }
+  /** In the long run, a page's handler has started its call. `call` counts within one worker. */
+  | { is: "call"; call: number; n: number; page: number }
+  /** That call has returned, or its handler's signal has aborted. */
+  | { is: "callEnded"; call: number }
+  /** The size of the heap and its buffers, after a forced collection. */
+  | { is: "heap"; bytes: number }
+  /** The process got no CPU time from `sinceMs` until now. */
+  | { is: "blocked"; sinceMs: number }
   /** The handler of a schedule's tick has run. */
   | { is: "tick"; dueAtMs: number }
   | { is: "span"; text: string }

@@ -26,8 +26,14 @@ export const PERMISSIONS: readonly string[] = [
   "--allow-net=127.0.0.1",
 ];
 
-/** The supervisor fails the trial after this many crashes. */
-const MAX_CRASHES = 30;
+const DEFAULT_MAX_CRASHES = 30;
+
+export interface WorkersOptions {
+  /** The supervisor fails the trial after this many crashes. */
+  readonly maxCrashes?: number;
+  /** Further arguments for `deno run`. */
+  readonly denoArgs?: readonly string[];
+}
 
 interface Worker {
   readonly number: number;
@@ -40,15 +46,27 @@ export class Workers {
   readonly #plan: WorkerPlan;
   readonly #ledger: Ledger;
   readonly #program: string;
+  readonly #options: WorkersOptions;
   readonly #commands: Command[] = [];
   readonly #running: Worker[] = [];
   readonly #killed: Set<number> = new Set();
   #isShuttingDown = false;
 
-  constructor(plan: Omit<WorkerPlan, "commands">, ledger: Ledger, program: string = PROGRAM) {
+  constructor(
+    plan: Omit<WorkerPlan, "commands">,
+    ledger: Ledger,
+    program: string = PROGRAM,
+    options: WorkersOptions = {},
+  ) {
+    this.#options = options;
     this.#program = program;
     this.#plan = { ...plan, commands: this.#commands };
     this.#ledger = ledger;
+  }
+
+  /** The numbers of the running workers, oldest first. */
+  get numbers(): number[] {
+    return this.#running.map(({ number }) => number);
   }
 
   /** Starts a worker, with extra commands for it alone. Resolves once it listens for SIGTERM. */
@@ -109,7 +127,8 @@ export class Workers {
   #spawn(extraCommands: readonly Command[] = []): number {
     const number = this.#ledger.spawned++;
     const plan = { ...this.#plan, commands: [...this.#commands, ...extraCommands] };
-    const args = ["run", ...PERMISSIONS, this.#program, JSON.stringify(plan)];
+    const { denoArgs = [] } = this.#options;
+    const args = ["run", ...PERMISSIONS, ...denoArgs, this.#program, JSON.stringify(plan)];
     const env = childEnvironment({ NO_COLOR: "1", AWS_EC2_METADATA_DISABLED: "true" });
     const child = spawn(platformPath("deno")!, args, { cwd: ROOT, env });
     let stderr = "";
@@ -137,8 +156,9 @@ export class Workers {
       ledger.of("kills").some(({ worker }) => worker === number);
     if (!wasKilled) return ledger.giveUp(exitReport);
     ledger.deaths.push({ worker: number, published: ledger.published });
-    if (ledger.deaths.length === MAX_CRASHES) {
-      ledger.giveUp(`workers have crashed ${MAX_CRASHES} times`);
+    const { maxCrashes = DEFAULT_MAX_CRASHES } = this.#options;
+    if (ledger.deaths.length === maxCrashes) {
+      ledger.giveUp(`workers have crashed ${maxCrashes} times`);
     } else if (!this.#isShuttingDown) this.#spawn();
   }
 }

@@ -33,6 +33,7 @@ const UPLOAD_INTERVAL_MS = 150;
 const MAX_FAULT_DELAY_MS = 4_000;
 const DOWNTIME_MS = 1_000;
 const VICTIMS = ["worker", "Redis", "relay", "PostgreSQL"] as const;
+const WORKER_COUNT = 3;
 const STEADY_WORKER = 0;
 
 export class LongRun {
@@ -87,7 +88,8 @@ export class LongRun {
   async run(minutes: number): Promise<string[]> {
     try {
       await this.#documents.createTables();
-      await Promise.all([...[1, 2, 3].map(() => this.#workers.start()), this.#relays.start()]);
+      const starts = Array.from({ length: WORKER_COUNT }, () => this.#workers.start());
+      await Promise.all([...starts, this.#relays.start()]);
       const startedAtMs = Date.now();
       for (let round = 1; round <= minutes * ROUNDS_PER_MINUTE; round++) {
         await this.#playRound(VICTIMS[(round - 1) % VICTIMS.length]!);
@@ -130,6 +132,11 @@ export class LongRun {
 
   async #kill(victim: typeof VICTIMS[number]): Promise<void> {
     await systemClock.sleep(Math.random() * MAX_FAULT_DELAY_MS);
+    // If a process has exited by itself, this rejects with its error output.
+    await this.#ledger.until(
+      "every process is running",
+      () => this.#workers.numbers.length === WORKER_COUNT && this.#relays.numbers.length === 1,
+    );
     const fromMs = Date.now();
     this.#ledger.append({
       is: "event",

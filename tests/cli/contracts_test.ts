@@ -363,10 +363,10 @@ test("check refuses to compare a registry with a schema file", () =>
     assertExitCode(await contracts("check", "old", "new/a.json"), 2);
   }));
 
-test("check reports the file and line of a JSON syntax error", () =>
+test("check reports the file and the reason of a JSON syntax error, without quoting its text", () =>
   withFiles({ ...TWO_VERSIONS, "broken.json": '{\n  "type": object\n}' }, async (contracts) => {
     const { stderr } = await contracts("check", "broken.json", "new/a.json");
-    assert.match(stderr, /'broken.json'.*line 2/);
+    assert.match(stderr, /'broken.json': it is not JSON: Unexpected token 'o'\n$/);
   }));
 
 test("check finds a breaking change in a file that the schema references", () =>

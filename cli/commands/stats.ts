@@ -8,7 +8,7 @@
  * @module
  */
 
-import { statuses } from "@bq/core/operations";
+import { statuses, withParentNoted } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { examples, positive } from "../terminal/arguments.ts";
 import { EXIT, exitCodeOf, UsageError } from "../terminal/exit.ts";
@@ -88,7 +88,8 @@ async function countQueues(
 ): Promise<StatsSnapshot> {
   const { out, io: { signal } } = session;
   const bq = await session.client();
-  const results = await statuses(bq, { ...await session.queues(namedQueues), cheap, signal });
+  const counted = await statuses(bq, { ...await session.queues(namedQueues), cheap, signal });
+  const results = await Promise.all(counted.map((row) => withParentNoted(bq, row)));
   const rows = results.map((result) => ({
     ...result,
     ...(out.json && Object.fromEntries(unknownCounts(result).map((key) => [key, null]))),

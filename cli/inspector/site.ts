@@ -18,6 +18,7 @@ import {
   type QueueStats,
   type QueueWithStatus,
   statuses,
+  withParentNoted,
   workers,
 } from "@bq/core/operations";
 import { messageOf } from "@bq/core/transport";
@@ -256,7 +257,8 @@ export class Site {
   /** Counts one queue for its own page. Unlike `stats`, it includes RabbitMQ's delay queues. */
   async queueStats(queue: string): Promise<QueueWithStatus> {
     const row = (await this.stats([queue]))[0]!;
-    return this.mayRecount(row) ? (await this.stats([queue], false))[0]! : row;
+    const recounted = this.mayRecount(row) ? (await this.stats([queue], false))[0]! : row;
+    return await withParentNoted(this.bq, recounted);
   }
 
   /** Returns true if a full count would add the broker's delay queues at a tolerable cost. */

@@ -34,6 +34,7 @@ export {
 export { validateFittingIntegers } from "../../runtime/delivery/fit_integers.ts";
 export { checkEnvelope, type EnvelopeFault } from "./model/check.ts";
 export { withoutFrames } from "./model/frames.ts";
+export { withParentNoted } from "./status/next_timer.ts";
 export { diagnose } from "./status/diagnose.ts";
 export { mergePatch } from "./changing/edit_data.ts";
 export { FilterError } from "./filter/error.ts";

@@ -466,8 +466,6 @@ export function fallbackStatus(facts: Facts): QueueStatus {
   if (delayed > 0) {
     const cause = facts.overdueMs > 0 && live.length === 0
       ? "in the companion, and the oldest timer is already due"
-      : counts.isParentNext
-      ? "for a job's parts, a retry or a delay"
       : "for a retry or a delay";
     const reason = `${formatWaiting(delayed)} ${cause}. ${workerText}`;
     return { state, label: "waiting", reason };

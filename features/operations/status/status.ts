@@ -32,7 +32,6 @@ import {
 } from "./detectors.ts";
 import { detectKeyBacklog, detectLimit } from "./limits.ts";
 import type { QueueStatus } from "../model/queue_status.ts";
-import { isParentNext } from "./next_timer.ts";
 import { ownGroupFilter } from "./own_group.ts";
 import { ratesPerMinute, RECENT_MINUTES } from "./recent.ts";
 import type { CountOptions } from "../reading/stats.ts";
@@ -127,7 +126,6 @@ async function readFacts(
     // A claim or a failed publish postpones a timer, so an overdue timer may not look due yet.
     const mayBeOverdue = nextDueAtMs <= nowMs + MAX_POSTPONED_MS;
     const overdueMs = mayBeOverdue ? await link.overdueMs(queue) : 0;
-    if (!mayBeOverdue && await isParentNext(bq, counts)) counts = { ...counts, isParentNext: true };
     const fullName = admin.fullNameOf(queue);
     const allWork = byFullName.get(fullName)!;
     const { workers: allWorkers, silent: allSilent = [], ...activity } = allWork;

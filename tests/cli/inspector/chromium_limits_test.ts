@@ -155,7 +155,7 @@ testOnBothCompanions("a parent's deadline is not shown as its due time", async (
 
   const text = await read("messages?queue=orders", /the next is a parent job that waits for its/);
 
-  assert.match(text, /1 message is waiting for a job's parts, a retry or a delay/);
+  assert.doesNotMatch(text, /the next is due/);
   assert.match(await stats(), /after its parts\norders: the next timer is a parent job that waits/);
 
   // An earlier timer has a real due time.

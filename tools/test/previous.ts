@@ -43,8 +43,7 @@ try {
   await mustRun(root, "git", ["clone", "--quiet", "--shared", "--no-checkout", root, clone]);
   await mustRun(clone, "git", ["checkout", "--quiet", commit]);
   await mustRun(clone, "npm", ["ci", "--no-audit", "--no-fund"]);
-  await replaceSource();
-  const skipped = removeUnloadableTests();
+  const skipped = removeUnloadableTests(await replaceSource());
   const tests = new Deno.Command("npm", { args: ["test", "--silent"], cwd: clone }).spawn();
   Deno.exitCode = (await tests.status).code;
   for (const line of skipped) console.log(line);
@@ -52,11 +51,14 @@ try {
   await Deno.remove(clone, { recursive: true });
 }
 
-async function replaceSource(): Promise<void> {
-  for (const path of await listSource(clone)) rmSync(`${clone}/${path}`);
+/** Returns the absolute paths of the release's source files that today's source does not have. */
+async function replaceSource(): Promise<Set<string>> {
+  const oldPaths = (await listSource(clone)).map((path) => `${clone}/${path}`);
+  for (const path of oldPaths) rmSync(path);
   for (const path of await listSource(root)) {
     if (existsSync(root + path)) cpSync(root + path, `${clone}/${path}`);
   }
+  return new Set(oldPaths.filter((path) => !existsSync(path)));
 }
 
 async function listSource(folder: string): Promise<string[]> {
@@ -66,9 +68,9 @@ async function listSource(folder: string): Promise<string[]> {
 }
 
 /** Returns a line for each test file that it has removed. */
-function removeUnloadableTests(): string[] {
+function removeUnloadableTests(gone: ReadonlySet<string>): string[] {
   const unloadable = filesBelow(`${clone}/tests`, "_test.ts").flatMap((path) => {
-    const missing = findMissingImport(path, new Set());
+    const missing = collectImports(path, new Set()).values().find((other) => gone.has(other));
     return missing === undefined ? [] : [{ path, missing }];
   });
   return unloadable.map(({ path, missing }) => {
@@ -77,14 +79,16 @@ function removeUnloadableTests(): string[] {
   });
 }
 
-/** Follows the imports of a test and its helpers, and returns the first file that does not exist. */
-function findMissingImport(path: string, visited: Set<string>): string | undefined {
-  if (!existsSync(path)) return path;
-  if (visited.has(path) || !path.startsWith(`${clone}/tests/`)) return undefined;
-  visited.add(path);
-  return readFileSync(path, "utf8").matchAll(RELATIVE_IMPORT)
-    .map(([, specifier]) => findMissingImport(posix.join(path, "..", specifier!), visited))
-    .find((missing) => missing !== undefined);
+/** Adds a file to `found`, and for a test or its helper, also everything that it imports. */
+function collectImports(path: string, found: Set<string>): Set<string> {
+  if (found.has(path)) return found;
+  found.add(path);
+  // A test may contain a program as text, whose imports name files that never existed.
+  if (!path.startsWith(`${clone}/tests/`) || !existsSync(path)) return found;
+  for (const [, specifier] of readFileSync(path, "utf8").matchAll(RELATIVE_IMPORT)) {
+    collectImports(posix.join(path, "..", specifier!), found);
+  }
+  return found;
 }
 
 async function mustRun(cwd: string, program: string, args: readonly string[]): Promise<string> {

@@ -424,7 +424,7 @@ async function pickerWithCappedTenants(length: number) {
       claim: () => waiting.map(entryOf),
       listShelved: () => [],
     },
-    worker: { keyOf: ({ key }: { key: string }) => ({ key }) },
+    worker: { options: { queue: "work" }, keyOf: ({ key }: { key: string }) => ({ key }) },
     demand: {
       hasCap: true,
       filtersReleases: true,

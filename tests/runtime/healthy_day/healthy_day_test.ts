@@ -97,7 +97,7 @@ const CALLS_WITH_FAIR = {
  * What shared limits add if the worker holds no permit yet. It reads and writes its two caps once
  * each, and removes both in one call, with a read before and after.
  */
-const ONE_START = { "caps.find": 4, "caps.swap": 2, "caps.remove": 1, "rates.take": 1 };
+const ONE_START = { "caps.find": 4, "caps.swap": 2, "caps.remove": 1, "rates.book": 1 };
 
 /** A worker that holds permits reads their records every 960 ms, and renews at every fourth one. */
 const CALLS_WITH_SHARED = {
@@ -110,7 +110,7 @@ const CALLS_WITH_SHARED = {
     "caps.find": 21,
     "caps.swap": 11,
     "caps.remove": 2,
-    "rates.take": 2,
+    "rates.book": 2,
   },
   debounce: { ...CALLS.debounce, ...ONE_START },
   job: { ...CALLS.job, ...ONE_START },
@@ -121,22 +121,20 @@ const CALLS_WITH_SHARED = {
   tick: { ...CALLS.tick, ...ONE_START },
 };
 
-/** Under a shared cost, a start looks at the counter and at its turn, and then takes. */
-const COSTED_START = { "rates.take": 3 };
-/** A job also looks at both before it reads its record, because it may have been cancelled. */
-const COSTED_JOB_START = { "rates.take": 2 + 3 };
+/** Under an ample quota, one booking counts a start's cost and checks its turn, even for a job. */
+const COSTED_START = { "rates.book": 1 };
 
 const CALLS_WITH_COSTS = {
   message: { ...CALLS.message, ...COSTED_START },
   duplicate: { ...CALLS.duplicate, ...COSTED_START },
   longJob: { ...CALLS.longJob, ...COSTED_START },
-  waitingDuplicate: { ...CALLS.waitingDuplicate, "rates.take": 2 * 3 },
+  waitingDuplicate: { ...CALLS.waitingDuplicate, "rates.book": 2 },
   debounce: { ...CALLS.debounce, ...COSTED_START },
-  job: { ...CALLS.job, ...COSTED_JOB_START },
-  followedJob: { ...CALLS.followedJob, ...COSTED_JOB_START },
-  restartedJob: { ...CALLS.restartedJob, ...COSTED_JOB_START },
+  job: { ...CALLS.job, ...COSTED_START },
+  followedJob: { ...CALLS.followedJob, ...COSTED_START },
+  restartedJob: { ...CALLS.restartedJob, ...COSTED_START },
   erasedJob: CALLS.erasedJob,
-  retriedJob: { ...CALLS.retriedJob, ...COSTED_JOB_START },
+  retriedJob: { ...CALLS.retriedJob, ...COSTED_START },
   tick: { ...CALLS.tick, ...COSTED_START },
 };
 

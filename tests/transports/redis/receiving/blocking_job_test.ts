@@ -47,8 +47,9 @@ for (const layout of ["legacy", "zset"] as const) {
         await bq.publish(URN, {});
         void bq.run();
         await eventually(async () => {
-          const { ready, inFlight } = await bq.size();
-          assert.deepEqual({ ready, inFlight }, { ready: 0, inFlight: 0 });
+          // On `zset`, a message that is requeued passes through the delayed set.
+          const { ready, delayed, inFlight } = await bq.size();
+          assert.deepEqual({ ready, delayed, inFlight }, { ready: 0, delayed: 0, inFlight: 0 });
         }, { timeoutMs: 90_000 });
 
         assert.deepEqual({ runs, dead: (await bq.size(`${queue}.dlq`)).ready }, expected);

@@ -54,11 +54,12 @@ test("beside a worker without a companion, a plan's consumers are unknown", asyn
 
 const HOUR_MS = 3_600_000;
 const RETRIES = [
+  // A companion takes a long retry, even if the worker would be allowed to keep it.
   {
-    where: "in a worker with a companion",
+    where: "in the companion despite maxLocalDelayMs",
     companion: true,
     maxLocalDelayMs: HOUR_MS,
-    status: "5 running or retrying",
+    status: "5 retrying",
   },
   { where: "in the companion", companion: true, maxLocalDelayMs: 0, status: "5 retrying" },
   {

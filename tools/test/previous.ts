@@ -12,23 +12,11 @@
 import { cpSync, existsSync, readFileSync, rmSync } from "node:fs";
 import { posix } from "node:path";
 import { filesBelow } from "../files.ts";
+import { PUBLISHED_FOLDERS } from "../house/folders.ts";
 import { findLastRelease } from "../release/tags.ts";
 import { root, run } from "../shell.ts";
 
-const SOURCE_PATHS: readonly string[] = [
-  "mod.ts",
-  "types.ts",
-  "cli",
-  "core",
-  "features",
-  "gdpr",
-  "internal",
-  "nestjs",
-  "otel",
-  "outbox",
-  "runtime",
-  "transports",
-];
+const SOURCE_PATHS: readonly string[] = [...PUBLISHED_FOLDERS, "types.ts"];
 /** The files that stay the release's, because its tests compare the versions in them. */
 const VERSIONED_FILE = /\/(deno|package)\.json$|^cli\/setup\/version\.ts$/;
 const RELATIVE_IMPORT = /\b(?:from|import) "(\.\.?\/[^"]+)";$/gm;

@@ -52,7 +52,7 @@ import type { Records, VersionedRecord } from "./record_store.ts";
 import { partsRunningError, waitForRedrivenParts } from "./redrive_wait.ts";
 import { Renewals } from "./renewals.ts";
 import { isNewJobAfterOldFailure, restartedRecord, restartIf } from "./restarting.ts";
-import { runningJobs } from "./running_jobs.ts";
+import { trackRunningJob } from "./running_jobs.ts";
 import { isForeignTo } from "./split_messages.ts";
 import { Splitter } from "./splitting.ts";
 import { StartReads } from "./start_reads.ts";
@@ -155,6 +155,8 @@ export class JobWorker {
       // The attempt stops waiting at an abort, but the delivery lasts as long as its handler, and
       // fails with the handler's own error unless the job is cancelled.
       if (ctx["~run"].reason) await (run.isCancelled ? handling?.catch(() => {}) : handling);
+      // The hook would keep the payload in memory until the message is settled.
+      ctx["~run"].beforeMark = undefined;
     }
   }
 
@@ -259,10 +261,10 @@ export class JobWorker {
     retries: RetryRules,
   ): Promise<void> {
     const stopPolling = run.startPolling();
-    runningJobs.add(ctx);
+    const forgetJob = trackRunningJob(ctx);
     const stopTracking = (): void => {
       stopPolling();
-      runningJobs.delete(ctx);
+      forgetJob();
       ctx["~run"].saveProgress = undefined;
     };
     ctx["~run"].saveProgress = (isRequeued) => run.saveInterrupted(isRequeued);

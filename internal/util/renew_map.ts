@@ -4,6 +4,10 @@
  * Once a `Map` has survived a full garbage collection, V8 retains many of its deleted entries until
  * the next one, and copies all that they refer to into the old generation. A new map does not.
  *
+ * An object literal can have the same effect. Once most of its objects have outlived a minor
+ * collection, as prefetched messages do, V8 allocates the later ones in the old generation. It never
+ * does that for a spread. So code copies a literal that refers to a payload, and keeps the copy.
+ *
  * @module
  */
 

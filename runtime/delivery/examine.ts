@@ -205,7 +205,9 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
       body: readForHandler(bytes, handlerRoute.bigint, body),
       suspect,
     };
-    return { message, next, warnings };
+    // These copies let the payload die young; see `renew_map.ts`.
+    const examination = { message: { ...message }, next: { ...next }, warnings };
+    return { ...examination };
   }
   const deliveryCount = Math.max(earlierDeliveries, delivery.crashes ?? 0);
   const error = neverSettledError(envelopeFields.messageId, queue, deliveryCount, maxAttempts);

@@ -174,7 +174,7 @@ export function createContext(
 ): MessageContext {
   const { message, delivery } = active;
   const definition = route.definition ?? router.definitionOf(route.urn, delivery.queue);
-  return new MessageContext({
+  const parts: ContextParts = {
     message,
     delivery,
     // `placement` holds the keys that were computed when the message arrived. `ctx.key` is the
@@ -201,7 +201,9 @@ export function createContext(
     origin: { definition, plugins: runner.plugins },
     publish: runner.publish,
     slot,
-  });
+  };
+  // The copy lets the payload die young; see `renew_map.ts`.
+  return new MessageContext({ ...parts });
 }
 
 /**
@@ -262,11 +264,7 @@ export function runHandler(
     run,
     dispatch,
     slot && {
-      leave: slot.leave,
-      untimed: slot.untimed,
-      lastWrite: slot.lastWrite,
-      turn: slot.turn,
-      waiting: slot.waiting,
+      ...slot,
       hasUserMiddleware,
       // "Outermost" disregards built-in layers: it means that no user code is around it.
       isOutermost: (middleware) =>

@@ -63,19 +63,12 @@ export function examineOnArrival(
     const hasComputedKey = byKey?.key !== undefined;
     // Only a job's route has the middleware `around`, and a job can be cancelled.
     const mayBeCancelled = next.route.around !== undefined;
-    const checkKeys: KeyCheck = (data, decrypted, listFields) =>
-      keyWatch.compare(
-        { byKey, rateLimits },
-        { ...keyedMessage, data: data as JsonObject },
-        decrypted,
-        listFields,
-      );
     const placement = {
       key: concurrencyKey,
       hasComputedKey,
       limitKeys,
       limitCosts,
-      checkKeys,
+      checkKeys: createKeyCheck(keyWatch, byKey, rateLimits, keyedMessage),
       mayBeCancelled,
       batchRoute,
       suspect,
@@ -84,6 +77,22 @@ export function examineOnArrival(
   } catch (error) {
     return { examined: { message, next: { kind: "failed", error }, warnings: [] }, placement: {} };
   }
+}
+
+/** The check outlives the message's run, so it must not keep the payload in memory. */
+function createKeyCheck(
+  keyWatch: KeyWatch,
+  byKey: Flow["byKey"],
+  rateLimits: Flow["rateLimits"],
+  { urn, headers, key }: KeyedMessage,
+): KeyCheck {
+  return (data, decrypted, listFields) =>
+    keyWatch.compare(
+      { byKey, rateLimits },
+      { urn, data: data as JsonObject, headers, key },
+      decrypted,
+      listFields,
+    );
 }
 
 function publishedKey({ key }: KeyedMessage): unknown {

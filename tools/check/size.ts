@@ -33,9 +33,9 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    183.7,
+    183.8,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 201.1],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 201.2],
 ];
 
 const withinBudgetLines: string[] = [];

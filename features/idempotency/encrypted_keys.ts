@@ -4,7 +4,7 @@
  * @module
  */
 
-import { checkKeyIsClear } from "../../internal/util/clear_keys.ts";
+import { checkKeyIsClear, type KeyCheck } from "../../internal/util/clear_keys.ts";
 import { type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
 
 /** Calls `next`, and has `key` checked whenever an inner plugin decrypts the payload. */
@@ -23,10 +23,12 @@ export async function withKeyCheck(
     Object.defineProperty(probe, "envelope", { get: () => ({ ...ctx.envelope, data }) });
     return key(probe);
   };
-  run.checkKeys = (encrypted, decrypted) => {
+  const checkKeys: KeyCheck = (encrypted, decrypted) => {
     outerCheck?.(encrypted, decrypted);
     checkKeyIsClear(ctx.urn, "the 'key' of idempotent()", keyOf, encrypted, decrypted);
   };
+  // Assigning the function directly would keep the payload in memory; see `renew_map.ts`.
+  run.checkKeys = checkKeys;
   try {
     await next();
   } finally {

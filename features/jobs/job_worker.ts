@@ -24,7 +24,7 @@
  */
 
 import { codeOf } from "../../core/thrown.ts";
-import type { MessageContext, WaitingJobs } from "../../runtime/api/context.ts";
+import type { MessageContext, SaveProgress, WaitingJobs } from "../../runtime/api/context.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
 import { isFinalFailure, requestedDelayMs } from "../../runtime/delivery/decide.ts";
 import { toDependencyError } from "../../runtime/delivery/outage.ts";
@@ -132,7 +132,7 @@ export class JobWorker {
     // the mark, the job is done. Otherwise only the result is stored. If that write fails, the mark
     // waits for `postponedMark`, which resolves to true to write the mark and to false to skip it.
     let postponedMark: PromiseWithResolvers<boolean> | undefined;
-    ctx["~run"].beforeMark = async (isMarkLastStep) => {
+    ctx["~setBeforeMark"](async (isMarkLastStep) => {
       if (isMarkLastStep) {
         ctx.leaveSlot(middleware, "mark");
         await this.#writeWithRetries(ctx, () => run.write(run.completion));
@@ -143,7 +143,7 @@ export class JobWorker {
       // Throwing prevents the mark, so that the id of a cancelled job can be used again.
       if (run.isCancelled) throw ctx["~run"].reason;
       return postponedMark && { later: postponedMark.promise };
-    };
+    });
     let handling: Promise<void> | undefined;
     try {
       if (!run.isCancelled) await this.#runAttempt(ctx, run, () => handling = next(), retries);
@@ -155,8 +155,6 @@ export class JobWorker {
       // The attempt stops waiting at an abort, but the delivery lasts as long as its handler, and
       // fails with the handler's own error unless the job is cancelled.
       if (ctx["~run"].reason) await (run.isCancelled ? handling?.catch(() => {}) : handling);
-      // The hook would keep the payload in memory until the message is settled.
-      ctx["~run"].beforeMark = undefined;
     }
   }
 
@@ -267,7 +265,9 @@ export class JobWorker {
       forgetJob();
       ctx["~run"].saveProgress = undefined;
     };
-    ctx["~run"].saveProgress = (isRequeued) => run.saveInterrupted(isRequeued);
+    const saveProgress: SaveProgress = (isRequeued) => run.saveInterrupted(isRequeued);
+    // Assigning the function directly would keep the payload in memory; see `renew_map.ts`.
+    ctx["~run"].saveProgress = saveProgress;
     const handling = next();
     try {
       // Do not wait past an abort, because a handler that has timed out may never return.

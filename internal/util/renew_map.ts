@@ -4,9 +4,12 @@
  * Once a `Map` has survived a full garbage collection, V8 retains many of its deleted entries until
  * the next one, and copies all that they refer to into the old generation. A new map does not.
  *
- * An object literal can have the same effect. Once most of its objects have outlived a minor
- * collection, as prefetched messages do, V8 allocates the later ones in the old generation. It never
- * does that for a spread. So code copies a literal that refers to a payload, and keeps the copy.
+ * Two other things keep a message alive in the same way, because V8 allocates them in the old
+ * generation. `tests/platforms/garbage_test.ts` finds all three.
+ *
+ * - The objects of a literal, once most of them have outlived a minor collection, as prefetched
+ *   messages do. A literal that begins with a spread is exempt, so the cure is to keep a copy.
+ * - On Node, a function expression that is assigned directly to a property.
  *
  * @module
  */

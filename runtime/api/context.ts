@@ -210,7 +210,6 @@ export interface ContextParts {
     cancel(reason: Error): void;
     progressed(): void;
     job: object | undefined;
-    beforeMark: BeforeMark | undefined;
     checkKeys: KeyCheck | undefined;
     hasMark: boolean;
     wasSkippedByMark: boolean;
@@ -232,6 +231,8 @@ export interface ContextParts {
   readonly origin?: object | undefined;
   /** The run's slot controls. Set if the outermost middleware is built in. */
   readonly slot?: Slot | undefined;
+  /** Set for a job. The run would keep it, and with it the payload, until the message is settled. */
+  beforeMark?: BeforeMark | undefined;
   readonly publish: (
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
@@ -339,9 +340,14 @@ export class MessageContext implements HandlerContext {
     if (this.#parts.slot?.isOutermost(middleware)) this.#parts.slot.leave(lastWrite);
   }
 
-  /** Calls the run's `BeforeMark` hook, if any. `middleware` is about to write the mark. */
+  /** Sets the `BeforeMark` hook of this context, and of those that are derived from it later. */
+  "~setBeforeMark"(hook: BeforeMark): void {
+    this.#parts.beforeMark = hook;
+  }
+
+  /** Calls the `BeforeMark` hook, if any. `middleware` is about to write the mark. */
   beforeMark(middleware: unknown): ReturnType<BeforeMark> | undefined {
-    return this.#parts.run.beforeMark?.(this.#parts.slot?.isOutermost(middleware) === true);
+    return this.#parts.beforeMark?.(this.#parts.slot?.isOutermost(middleware) === true);
   }
 
   /** Yields to the event loop if handlers have blocked it too long. Otherwise returns undefined. */

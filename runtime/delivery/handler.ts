@@ -201,6 +201,7 @@ export function createContext(
     origin: { definition, plugins: runner.plugins },
     publish: runner.publish,
     slot,
+    beforeMark: undefined,
   };
   // The copy lets the payload die young; see `renew_map.ts`.
   return new MessageContext({ ...parts });

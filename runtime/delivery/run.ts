@@ -11,7 +11,7 @@
 import type { Clock } from "../../core/clock.ts";
 import type { KeyCheck } from "../../internal/util/clear_keys.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
-import type { BeforeMark, SaveProgress } from "../api/context.ts";
+import type { SaveProgress } from "../api/context.ts";
 import type { BatchCall } from "./batch_call.ts";
 import type { RunPermits } from "./permit.ts";
 
@@ -54,8 +54,6 @@ export class Run {
   hasEnded = false;
   /** The state that `Jobs` keeps for this run, until the run ends. */
   job: object | undefined;
-  /** Set for a job, to store its data before the message is marked as processed (idempotency). */
-  beforeMark: BeforeMark | undefined;
   /** Checks the `key` of each `idempotent` plugin that is running, when an inner plugin decrypts. */
   checkKeys: KeyCheck | undefined;
   /** The first user middleware that this run has entered. */

@@ -1,7 +1,7 @@
 /**
  * Prints how many bytes for each message reach V8's old generation, in a busy worker. The arguments
- * are the kind of worker (`plain`, `keyed` or `jobs`), and what carries 24 KB for each message
- * (`payload` or `delivery`). Needs `--expose-gc`.
+ * are the kind of worker (`plain`, `keyed`, `idempotent` or `jobs`), and what carries 24 KB for
+ * each message (`payload` or `delivery`). Needs `--expose-gc`.
  *
  * Two things happen first, as they do in a real worker sooner or later: the first messages all
  * outlive a minor collection, and the worker goes through a full one.
@@ -12,6 +12,7 @@
 import process from "node:process";
 import { getHeapSpaceStatistics } from "node:v8";
 import { BabelQueue, type HandlerContext, memory } from "@bq/core";
+import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 import { Jobs } from "@bq/core/jobs";
 import type { KeyedMessage } from "@bq/core/types";
 import { deliveryOf } from "../../../../runtime/api/context.ts";
@@ -32,6 +33,9 @@ function oldGenerationBytes(): number {
 
 const [kind, carrier] = process.argv.slice(2);
 const bq = new BabelQueue(memory(), { companion: kind === "jobs", onEvent() {} });
+if (kind === "idempotent") {
+  bq.use(idempotent(new InMemoryStore(), { ttlMs: 60_000, key: (ctx) => ctx.messageId }));
+}
 const target = kind === "jobs" ? new Jobs(bq) : bq;
 const concurrencyOf = (max: number) =>
   kind === "keyed" ? { max, key: ({ data }: KeyedMessage) => String(data.n), perKey: 1 } : max;

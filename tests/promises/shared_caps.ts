@@ -29,7 +29,8 @@ export async function runSharedCapsTrial(setUp: SetUpName, { url }: RunningBroke
   await SET_UP_BY_NAME[setUp].create?.(place);
   const ids = await assertCapsAreShared({
     queue: place.queue,
-    assignsKeys: SET_UP_BY_NAME[setUp].assignsKeys,
+    // A shared subscription may put all of a tenant's messages in one client's receiver queue.
+    assignsMessages: SET_UP_BY_NAME[setUp].assignsKeys || setUp === "pulsar shared",
     newTransport: async () => recordingReceives(await transportOf(place), receives),
     newCompanion: () => companion,
     whileWaiting: () => systemClock.sleep(countsDeliveries ? 1.5 * SHORT_LEASE_MS : 0),

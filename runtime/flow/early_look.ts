@@ -84,12 +84,12 @@ function createKeyCheck(
   keyWatch: KeyWatch,
   byKey: Flow["byKey"],
   rateLimits: Flow["rateLimits"],
-  { urn, headers, key }: KeyedMessage,
+  { data: _payload, ...fields }: KeyedMessage,
 ): KeyCheck {
   return (data, decrypted, listFields) =>
     keyWatch.compare(
       { byKey, rateLimits },
-      { urn, data: data as JsonObject, headers, key },
+      { ...fields, data: data as JsonObject },
       decrypted,
       listFields,
     );

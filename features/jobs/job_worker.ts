@@ -109,8 +109,6 @@ export class JobWorker {
     middleware: object,
   ): Promise<void> {
     if (!isUsableId(ctx.messageId)) return await next();
-    // Await even a record that is at hand. Otherwise the handler would run on the worker's stack,
-    // and its `AsyncLocalStorage.enterWith` would apply to the jobs that start after it.
     const job = await this.#readJob(ctx);
     const { body } = ctx.delivery;
     if (followsIdleCancel(job.record, body)) {

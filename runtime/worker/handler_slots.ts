@@ -26,6 +26,7 @@
 
 import { HandlerTimeoutError } from "../../core/errors.ts";
 import { asError, codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
+import { createContextGuard } from "../../internal/util/async_context.ts";
 import { callAsPromise } from "../../internal/util/timeouts.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 import { ActiveDelivery, type FinalFailure } from "../delivery/active_delivery.ts";
@@ -73,6 +74,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   readonly #env: DeliveryEnvironment;
   readonly #parts: HandlerSlotsDeps;
   readonly #waitingJobs: WaitingJobs;
+  readonly #guardContext: <T>(work: () => T) => T = createContextGuard();
 
   constructor(env: DeliveryEnvironment, parts: HandlerSlotsDeps) {
     this.#env = env;
@@ -160,7 +162,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     const isAlone = active.placement.suspect && this.#parts.isolation.runsAlone;
     const completion = isAlone
       ? this.#beginRunningAlone(active, run).then(work)
-      : callAsPromise(work);
+      : this.#guardContext(() => callAsPromise(work));
     completion.then(
       (result) => {
         if (run.hasEnded) return this.#reportLateResult(active);

@@ -8,6 +8,7 @@
  */
 
 import { orUndefined } from "../../../core/thrown.ts";
+import { loadAsyncHooks } from "../../../internal/util/async_context.ts";
 import { cancelableVersionIn } from "../../../internal/util/message_version.ts";
 import { callAsPromise } from "../../../internal/util/timeouts.ts";
 
@@ -16,12 +17,6 @@ interface VersionStorage {
   run<T>(versions: Map<unknown, string>, work: () => T): T;
   getStore(): Map<unknown, string> | undefined;
   disable(): void;
-}
-
-interface Platform {
-  readonly process?: {
-    getBuiltinModule?(name: string): { AsyncLocalStorage: new () => VersionStorage } | undefined;
-  };
 }
 
 /**
@@ -65,6 +60,6 @@ export function endRunningSeries(messageId: string): void {
 }
 
 function createStorage(): VersionStorage | undefined {
-  const asyncHooks = (globalThis as Platform).process?.getBuiltinModule?.("node:async_hooks");
-  return asyncHooks && new asyncHooks.AsyncLocalStorage();
+  const asyncHooks = loadAsyncHooks();
+  return asyncHooks && new asyncHooks.AsyncLocalStorage() as VersionStorage;
 }

@@ -74,7 +74,8 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   readonly #env: DeliveryEnvironment;
   readonly #parts: HandlerSlotsDeps;
   readonly #waitingJobs: WaitingJobs;
-  readonly #guardContext: <T>(work: () => T) => T = createContextGuard();
+  /** Created at the first run, because the constructor is still in the trace of `run`'s caller. */
+  #guardContext: (<T>(work: () => T) => T) | undefined;
 
   constructor(env: DeliveryEnvironment, parts: HandlerSlotsDeps) {
     this.#env = env;
@@ -160,6 +161,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
       ? () => companionLink.run(active, body.meta, handle)
       : handle;
     const isAlone = active.placement.suspect && this.#parts.isolation.runsAlone;
+    this.#guardContext ??= createContextGuard();
     const completion = isAlone
       ? this.#beginRunningAlone(active, run).then(work)
       : this.#guardContext(() => callAsPromise(work));

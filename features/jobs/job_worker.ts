@@ -108,7 +108,9 @@ export class JobWorker {
     retries: RetryRules,
     middleware: object,
   ): Promise<void> {
-    if (!isUsableId(ctx.messageId)) return await next();
+    // Always await before user code. Otherwise the handler would run on the worker's stack, and its
+    // `AsyncLocalStorage.enterWith` would apply to the jobs that start after it.
+    if (!isUsableId(ctx.messageId)) return await Promise.resolve().then(next);
     const job = await this.#readJob(ctx);
     const { body } = ctx.delivery;
     if (followsIdleCancel(job.record, body)) {

@@ -161,10 +161,11 @@ export class HandlerSlots implements BatchOwner, RunOwner {
       ? () => companionLink.run(active, body.meta, handle)
       : handle;
     const isAlone = active.placement.suspect && this.#parts.isolation.runsAlone;
-    this.#guardContext ??= createContextGuard();
+    // A job's middleware awaits before any user code, so it needs no guard.
+    const guard = route.around ? undefined : this.#guardContext ??= createContextGuard();
     const completion = isAlone
       ? this.#beginRunningAlone(active, run).then(work)
-      : this.#guardContext(() => callAsPromise(work));
+      : guard?.(() => callAsPromise(work)) ?? callAsPromise(work);
     completion.then(
       (result) => {
         if (run.hasEnded) return this.#reportLateResult(active);

@@ -57,6 +57,12 @@ export function loadAsyncHooks(): AsyncHooks | undefined {
  */
 export function createContextGuard(): <T>(work: () => T) => T {
   const asyncHooks = loadAsyncHooks();
-  const scope = asyncHooks && new asyncHooks.AsyncResource("bq");
-  return (work) => scope ? scope.runInAsyncScope(work) : work();
+  if (!asyncHooks) return (work) => work();
+  const { AsyncResource } = asyncHooks;
+  const scope = new AsyncResource("bq");
+  // Deno restores the context of a reused resource, and needs microseconds to create a new one.
+  if ("Deno" in globalThis) return (work) => scope.runInAsyncScope(work);
+  // Under Node's `--no-async-context-frame`, `enterWith` changes the current resource itself, so
+  // each call needs its own. That resource inherits the context of `scope`.
+  return (work) => scope.runInAsyncScope(() => new AsyncResource("bq").runInAsyncScope(work));
 }

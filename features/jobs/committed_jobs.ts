@@ -19,7 +19,16 @@ import { cancelJob } from "./cancelling.ts";
 import { eraseReplacedParts } from "./erasing.ts";
 import type { Groups } from "./groups.ts";
 import { takenIdError } from "./new_job.ts";
-import { isCloseCancelError, isSpent, type JobRow, jobRowIn, wouldStart } from "./outbox_rows.ts";
+import {
+  isNewerThanRecord,
+  isSpent,
+  type JobRow,
+  jobRowsIn,
+  type StoredRow,
+  waitingRowAmong,
+  withoutCancelled,
+  wouldStart,
+} from "./outbox_rows.ts";
 import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
 import type { Edit, Records, VersionedRecord } from "./record_store.ts";
 import type { JobStatus } from "./types.ts";
@@ -35,7 +44,6 @@ const MAX_TRANSACTION_MS = 600_000;
 const MAX_SEEN_ROWS = 1_000;
 
 type RowSource = Pick<Outbox, "~rowsOfKey" | "~client">;
-type StoredRow = JobRow & { readonly lastError: string; readonly isParked: boolean };
 
 /** A job's record, and the status that replaces it while the outbox has a newer job's row. */
 export interface JobView {
@@ -154,10 +162,7 @@ export class CommittedJobs {
       () => this.#outbox["~rowsOfKey"]!(JOB_ROW_QUEUE, id),
       () => lookupTimeoutError(id),
     );
-    const rows = stored.flatMap(({ headers, lastError, isParked = false }) => {
-      const row = jobRowIn(headers);
-      return row ? [{ ...row, lastError, isParked }] : [];
-    });
+    const rows = jobRowsIn(stored);
     const stalledRow = withoutCancelled(rows).find((row) => this.#checkStalled(row));
     if (stalledRow !== undefined) this.#warnOfStall(stalledRow);
     return rows;
@@ -175,19 +180,14 @@ export class CommittedJobs {
     return nowMs - firstSeenMs > STALL_MS || nowMs - createdAtMs > maxAgeMs;
   }
 
-  #toView(storedRows: readonly StoredRow[], job: VersionedRecord): JobView {
-    const rows = withoutCancelled(storedRows);
+  #toView(rows: readonly StoredRow[], job: VersionedRecord): JobView {
     const { record } = job;
-    const isNewerThanRecord = ({ createdAtMs }: JobRow): boolean =>
-      createdAtMs >= (record?.updatedAtMs ?? -Infinity);
-    // Later jobs overtake a parked row, which must not hide their outcome.
-    const waitingRow = rows.find((row) =>
-      wouldStart(row, job, this.#records.now()) && (!row.isParked || isNewerThanRecord(row))
-    );
+    const waitingRow = waitingRowAmong(rows, job, this.#records.now());
     if (waitingRow !== undefined) return { committed: statusOfRow(waitingRow) };
     if (record?.state !== "done" || record.urn === undefined) return job;
     // A relay parks a row whose id is taken. The earlier job's result must not pass for its own.
-    const refusedRow = rows.find((row) => row.urn !== record.urn && isNewerThanRecord(row));
+    const refusedRow = withoutCancelled(rows)
+      .find((row) => row.urn !== record.urn && isNewerThanRecord(row, job));
     if (refusedRow === undefined) return job;
     const { name, message } = takenIdError(refusedRow, record.urn);
     return { committed: { ...statusOfRow(refusedRow), state: "failed", error: { name, message } } };
@@ -210,11 +210,6 @@ export class CommittedJobs {
 
 function isUnfinished(job: VersionedRecord | undefined): boolean {
   return job?.record !== undefined && !isFinal(job.record.state);
-}
-
-/** A row that was parked after a cancel outlives the job's record, but is not a waiting job. */
-function withoutCancelled(rows: readonly StoredRow[]): StoredRow[] {
-  return rows.filter(({ lastError }) => !isCloseCancelError(lastError));
 }
 
 function statusOfRow({ id, createdAtMs }: JobRow): JobStatus {

@@ -61,6 +61,14 @@ export interface JobRow {
   readonly createdAtMs: number;
 }
 
+/** A row as readers find it in the table. `lastError` is `""` if no relay has failed to start it. */
+export interface StoredRow extends JobRow {
+  readonly lastError: string;
+  readonly isParked: boolean;
+}
+
+type RowsOfKey = Awaited<ReturnType<NonNullable<Outbox["~rowsOfKey"]>>>;
+
 /** Writes a job's row in the caller's transaction, and returns the job's id. */
 export function writeRow(
   outbox: Outbox | undefined,
@@ -108,6 +116,14 @@ export function jobRowIn(headers: OutboxDetails["headers"]): JobRow | undefined 
   return hasNames && typeof row.createdAtMs === "number" ? row as JobRow : undefined;
 }
 
+/** Converts the result of a store's `rowsOfKey`, leaving out the rows that are not jobs. */
+export function jobRowsIn(stored: RowsOfKey): StoredRow[] {
+  return stored.flatMap(({ headers, lastError, isParked = false }) => {
+    const row = jobRowIn(headers);
+    return row ? [{ ...row, lastError, isParked }] : [];
+  });
+}
+
 /** @throws {BabelQueueError} `invalid_option` if the row does not describe a job. */
 export function decodeRow(
   { body, headers: storedHeaders, delayMs }: Pick<OutboxRecord, "body" | "headers" | "delayMs">,
@@ -146,9 +162,12 @@ export function assertSurelySpent(row: JobRow, job: VersionedRecord, nowMs: numb
   );
 }
 
-/** Returns true if a row's stored error comes from {@linkcode assertSurelySpent}. */
-export function isCloseCancelError(lastError: string): boolean {
-  return lastError.includes(CLOSE_CANCEL_REASON);
+/**
+ * Leaves out the rows that {@linkcode assertSurelySpent} has parked. Such a row outlives the job's
+ * record, but is not a waiting job.
+ */
+export function withoutCancelled(rows: readonly StoredRow[]): StoredRow[] {
+  return rows.filter(({ lastError }) => !lastError.includes(CLOSE_CANCEL_REASON));
 }
 
 export function withSpentRow({ token }: JobRow, inherited: readonly string[] = []): string[] {
@@ -163,4 +182,20 @@ export function wouldStart(row: JobRow, job: VersionedRecord, nowMs: number): bo
     // `shouldStart` throws this code if the row only has to wait. Any other error is final.
     return codeOf(error) === "job_cancelled";
   }
+}
+
+/** Returns the oldest row that readers show as a waiting job, instead of the job's record. */
+export function waitingRowAmong(
+  rows: readonly StoredRow[],
+  job: VersionedRecord,
+  nowMs: number,
+): StoredRow | undefined {
+  // Later jobs overtake a parked row, which must not hide their outcome.
+  return withoutCancelled(rows).find((row) =>
+    wouldStart(row, job, nowMs) && (!row.isParked || isNewerThanRecord(row, job))
+  );
+}
+
+export function isNewerThanRecord({ createdAtMs }: JobRow, { record }: VersionedRecord): boolean {
+  return createdAtMs >= (record?.updatedAtMs ?? -Infinity);
 }

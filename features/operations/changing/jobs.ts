@@ -18,6 +18,7 @@ import { readWorkerRows } from "../../companion/workers/reports.ts";
 import { cancelJob as cancel } from "../../jobs/cancelling.ts";
 import { CommittedJobs } from "../../jobs/committed_jobs.ts";
 import { endedWithoutFailureFlagsOf, Groups, partIdsIn } from "../../jobs/groups.ts";
+import type { StoredRow } from "../../jobs/outbox_rows.ts";
 import { DEFAULT_KEEP_MS, isFinal, type JobRecord } from "../../jobs/record_format.ts";
 import { Records } from "../../jobs/record_store.ts";
 import { Sealed } from "../../jobs/sealed.ts";
@@ -28,7 +29,7 @@ import { type FoundJob, foundJobOf, hideIfSealed, isInQueues } from "../model/jo
 import { fetchPage, readRecords } from "../reading/job_reads.ts";
 import { earliestRunningExpiry, END_MS, JobScan } from "../reading/job_scan.ts";
 import { dueTimesOf, waitsSince } from "../reading/job_times.ts";
-import { findWaitingRow, outboxStore, type WaitingRow } from "../reading/outbox_jobs.ts";
+import { findWaitingRow, outboxStore } from "../reading/outbox_jobs.ts";
 import { queueList } from "../reading/queues.ts";
 import { untilAborted } from "../reading/timers.ts";
 import { workersIn } from "../reading/workers.ts";
@@ -257,7 +258,7 @@ export async function findJobs(
   });
 }
 
-function describeRow({ id, queue, urn, createdAtMs, lastError }: WaitingRow): JobDetails {
+function describeRow({ id, queue, urn, createdAtMs, lastError }: StoredRow): JobDetails {
   const times = { updatedAtMs: createdAtMs, sinceMs: createdAtMs };
   return { id, state: "waiting", attempt: 0, queue, urn, ...times, outboxRow: { lastError } };
 }
@@ -349,7 +350,7 @@ export async function cancelJob(
   if (dryRun) return false;
   const groups = new Groups(records);
   const rowsOfKey = outbox?.rowsOfKey?.bind(outbox);
-  // If the job has finished, a row with its id is another job, on a queue that is not allowed.
+  // If the job has finished, a row with its id is another job: parked, or on a hidden queue.
   if (rowsOfKey === undefined || isFinal(job.state)) return await cancel(records, groups, id);
   const rowSource = { "~rowsOfKey": rowsOfKey, "~client": bq.internals };
   return await new CommittedJobs(records, rowSource).cancel(groups, id);

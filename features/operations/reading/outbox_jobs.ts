@@ -10,7 +10,7 @@ import { JOB_ROW_QUEUE } from "../../../internal/util/job_row_queue.ts";
 import { type OptionCheck, refuseOption } from "../../../internal/util/option_checks.ts";
 import { withTimeout } from "../../../internal/util/timeouts.ts";
 import type { OutboxWriterStore } from "../../../outbox/mod.ts";
-import { type JobRow, jobRowIn, wouldStart } from "../../jobs/outbox_rows.ts";
+import { jobRowsIn, type StoredRow, waitingRowAmong } from "../../jobs/outbox_rows.ts";
 import type { Records } from "../../jobs/record_store.ts";
 
 const LOOKUP_TIMEOUT_MS = 5_000;
@@ -21,15 +21,12 @@ export const outboxStore: OptionCheck = (name, value) => {
   refuseOption(name, value, "an outbox store, such as postgresStore(pool)");
 };
 
-/** A row that will start a job. `lastError` is `""` if no relay has failed to start it. */
-export type WaitingRow = JobRow & { readonly lastError: string };
-
-/** Returns the oldest row that will start the job `id`, if there is one. */
+/** Returns the row for which `jobs.status` reports the job `id` as waiting, if there is one. */
 export async function findWaitingRow(
   records: Records,
   outbox: OutboxWriterStore,
   id: string,
-): Promise<WaitingRow | undefined> {
+): Promise<StoredRow | undefined> {
   const stored = await withTimeout(
     LOOKUP_TIMEOUT_MS,
     records.clock,
@@ -43,9 +40,5 @@ export async function findWaitingRow(
   );
   if (stored.length === 0) return undefined;
   const job = await records.read(id);
-  for (const { headers, lastError } of stored) {
-    const row = jobRowIn(headers);
-    if (row && wouldStart(row, job, records.now())) return { ...row, lastError };
-  }
-  return undefined;
+  return waitingRowAmong(jobRowsIn(stored), job, records.now());
 }

@@ -14,7 +14,7 @@ import { asError, codeOf, messageOf, typeNameOf } from "../../core/thrown.ts";
 
 /** Error codes, names, HTTP statuses and messages that indicate an unreachable or busy service. */
 const OUTAGE_PATTERN =
-  /\b(ECONN\w+|ETIMEDOUT|ENOTFOUND|EAI_AGAIN|E\w+UNREACH|EPIPE|TimeoutError|ThrottlingException|fetch failed|error sending request)\b|^(429|503)$/m;
+  /\b(ECONN\w+|ETIMEDOUT|ENOTFOUND|EAI_AGAIN|E\w+UNREACH|EPIPE|TimeoutError|ThrottlingException|fetch failed|error sending request|Network connection lost)\b|^(429|503)$/m;
 
 /** Maximum number of errors examined along a `cause` chain. */
 const MAX_CAUSES = 8;

@@ -445,18 +445,31 @@ test("one tenant's healthy key service does not hide a concurrent outage of anot
   assert.deepEqual({ badValue, outage }, { badValue: ["decrypt_failed"], outage: ["dependency"] });
 });
 
-test("a network error counts as an outage even if the cipher can still decrypt other values", async () => {
-  const cause = Object.assign(new Error("no answer"), { code: "ECONNREFUSED" });
-  const cipher: Cipher = {
-    encrypt: (plaintext) => aes.encrypt(plaintext),
-    decrypt: (text) => aes.decrypt(text).catch(throwing(new Error("no key", { cause }))),
-  };
-  const plugin = gdpr({ schemas, cipher, acceptClear: true });
-  assert.deepEqual(await deliverEach(plugin, [await validCiphertext(), BAD_CIPHERTEXT]), [
-    "handled",
-    "dependency",
-  ]);
-});
+const KEY_SERVICE_ERRORS = [
+  { what: "ECONNREFUSED", fields: { code: "ECONNREFUSED" }, code: "dependency" },
+  {
+    what: "workerd's lost connection",
+    fields: { message: "Network connection lost." },
+    code: "dependency",
+  },
+  // A service may answer 500 for one bad value, whose message would then wait forever.
+  { what: "status 500", fields: { status: 500 }, code: "decrypt_failed" },
+];
+
+for (const { what, fields, code } of KEY_SERVICE_ERRORS) {
+  test(`${what} gives the code ${code} if the cipher can still decrypt other values`, async () => {
+    const cause = Object.assign(new Error("no answer"), fields);
+    const cipher: Cipher = {
+      encrypt: (plaintext) => aes.encrypt(plaintext),
+      decrypt: (text) => aes.decrypt(text).catch(throwing(new Error("no key", { cause }))),
+    };
+    const plugin = gdpr({ schemas, cipher, acceptClear: code === "dependency" });
+    assert.deepEqual(await deliverEach(plugin, [await validCiphertext(), BAD_CIPHERTEXT]), [
+      "handled",
+      code,
+    ]);
+  });
+}
 
 test("a NonRetriableError from the schema provider does not count as an outage", async () => {
   const refusing = { schemaFor: throwing(new NonRetriableError("unknown URN")) };

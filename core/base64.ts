@@ -46,7 +46,9 @@ export function fromBase64(text: string): Uint8Array<ArrayBuffer> | null {
     // The platform's decoder tolerates whitespace and missing padding. Either makes the decoded
     // length differ from the length that the text implies.
     return bytes.length === text.length / 4 * 3 - padding ? bytes : null;
-  } catch {
+  } catch (error) {
+    // An older edge platform does not have the method. That must not look like malformed text.
+    if (!("fromBase64" in Uint8Array)) throw error;
     return null;
   }
 }

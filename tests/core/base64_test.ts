@@ -34,3 +34,13 @@ test(
     assert.deepEqual(accepted, []);
   },
 );
+
+test("fromBase64() throws an error that names the method if the platform does not have it", () => {
+  const descriptor = Object.getOwnPropertyDescriptor(Uint8Array, "fromBase64")!;
+  Reflect.deleteProperty(Uint8Array, "fromBase64");
+  try {
+    assert.throws(() => fromBase64("QUJD"), { name: "TypeError", message: /fromBase64/ });
+  } finally {
+    Object.defineProperty(Uint8Array, "fromBase64", descriptor);
+  }
+});

@@ -204,6 +204,11 @@ const QUEUE_NAMES = [
   { what: "a mistyped name", queue: "mial", gap: /queue 'mial': .* data in 'mail'/ },
   { what: "a mistyped queue of timers", queue: "remidners", gap: /data in 'reminders'/ },
   { what: "a name that is closer to another queue", queue: "mail-e", gap: /data in 'mail'/ },
+  {
+    what: "an empty queue whose name is similar to another tenant's with the same id",
+    queue: "mail2",
+    gap: /If the name is right, nothing is left in it\. Erase 'mail' only if you meant/,
+  },
   { what: "two names with a comma", queue: "mail,reports", gap: /the broker has no such queue/ },
   { what: "a wildcard", queue: "*", gap: /queue '\*': the broker has no such queue/ },
   { what: "an empty queue whose name is similar to another customer's", queue: "exports" },

@@ -28,10 +28,9 @@ export async function misnamedQueueGaps(erasure: Erasure): Promise<ErasureGap[]>
   for (const queue of new Set(queues)) {
     const { absenceText, isMissing } = await survey.checkQueue(queue);
     if (absenceText === undefined) continue;
-    const nextStep = "Correct the name, or leave it out.";
     if (isMissing || /[*,]/.test(queue)) {
-      const hint = await survey.hintFor(queue);
-      gaps.push(queueGap(queue, "hidden", "the broker has no such queue", nextStep + hint));
+      const nextStep = `Correct the name, or leave it out.${await survey.hintFor(queue)}`;
+      gaps.push(queueGap(queue, "hidden", "the broker has no such queue", nextStep));
     } else if (removesInPlace(bq.transport)) {
       // On Redis an empty queue has no key, so only data under a similar name shows a mistake.
       otherQueues ??= [...timerQueues, ...await listQueues(erasure)]
@@ -39,7 +38,10 @@ export async function misnamedQueueGaps(erasure: Erasure): Promise<ErasureGap[]>
       const similarNames = otherQueues.filter((name) => nearest(queue, [name]) !== undefined);
       const similarName = await findQueueWithData(erasure, similarNames);
       if (similarName === undefined) continue;
-      const text = `it is empty or misnamed, and the customer has data in '${similarName}'`;
+      // The similar queue may be another tenant's, where the same id means another customer.
+      const text = `it is empty or misnamed, and the filter matches data in '${similarName}'`;
+      const nextStep = `If the name is right, nothing is left in it. Erase '${similarName}' only ` +
+        "if you meant that queue, because its id may belong to another customer.";
       gaps.push(queueGap(queue, "hidden", text, nextStep));
     }
   }

@@ -83,7 +83,8 @@ export interface SqlOutboxOptions extends OutboxTableOptions {
   readonly parkedStopsKey?: boolean;
   /**
    * If true, a write on PostgreSQL wakes the relays with `NOTIFY`. Concurrent writes share a
-   * notification, so a row can wait for the next poll if another transaction is slow or rolls back.
+   * notification, so a row can wait for the next poll if its transaction began within 100 ms of
+   * another that writes to the outbox.
    *
    * To be woken, the relay's store needs the database client itself, not a runner or an executor. A
    * `pg` pool must allow more than one connection. A relay on Neon's HTTP client only polls.

@@ -7,8 +7,9 @@
  * 2. Refuse, without a store call, the deliveries that are already known not to fit.
  * 3. Let the store decide on the others in one call. If it cannot, see `look_then_take.ts`.
  *
- * A job may turn out to be cancelled. So if it has a cost and its limits have little room, it only
- * _looks_ at first: it checks for room, and takes none. It is counted just before the user's code.
+ * A job may turn out to be cancelled. So if it has a cost, it is counted only after its record is
+ * read, just before the user's code. Before its run it only _looks_: it checks for room, and takes
+ * none. If there is plenty of room, it skips the look, so that a start takes one round trip.
  *
  * @module
  */
@@ -84,6 +85,10 @@ export class Bookings {
   ): Promise<readonly ActiveDelivery[]> {
     const [name] = deliveries.flatMap((active) => this.#namesOf(active)).map(([, name]) => name);
     if (name === undefined) return Promise.resolve(deliveries);
+    if (deliveries.every((active) => this.#maySkipLook(active))) {
+      for (const active of deliveries) active.chargePoint = "atUserCode";
+      return Promise.resolve(deliveries);
+    }
     const key = this.#counters.every(({ limit }) => limit.key) ? name : undefined;
     return new Promise((resolve) => {
       if (!this.#waiting.has(key)) {
@@ -99,6 +104,28 @@ export class Bookings {
     return this.#counters.flatMap((counter) => {
       const name = counterNameFor(counter, active);
       return name === undefined ? [] : [[counter, name]];
+    });
+  }
+
+  /** Returns true for a job that has a cost, and whose record has yet to be read. */
+  #isUnreadJobWithCost(active: ActiveDelivery): boolean {
+    return active.placement.mayBeCancelled === true && !active.isAtWork &&
+      this.#namesOf(active).some(([{ turns }]) => turns);
+  }
+
+  #isCountedLater(active: ActiveDelivery): boolean {
+    return this.#isUnreadJobWithCost(active) && (this.#lookCounts.get(active) ?? 0) < MAX_LOOKS;
+  }
+
+  /** Returns true for a job that is counted later, and that will very likely fit then. */
+  #maySkipLook(active: ActiveDelivery): boolean {
+    if (!this.#isCountedLater(active)) return false;
+    if (this.#shares?.charges(false).some(({ knownWaitMs }) => knownWaitMs > 0)) return false;
+    return this.#chargesOf(active).every((charge) => {
+      const { counter: { store }, name, cost, knownWaitMs } = charge;
+      // A paused window can be ample, and `knownWaitMs` omits the pause for a cost above 1.
+      const isPaused = knownWaitMs > 0 || store.remainingWaitMs(name) > 0;
+      return !isPaused && (cost === 0 || isAmple(charge));
     });
   }
 
@@ -159,16 +186,13 @@ export class Bookings {
   /** Sets what the store must be asked for a candidate, and the obstacle if one is known already. */
   #prepare(candidate: Candidate, withShareGuards: boolean): void {
     const { active, follows } = candidate;
-    const isJobWithCost = active.placement.mayBeCancelled === true && !active.isAtWork &&
-      this.#namesOf(active).some(([{ turns }]) => turns);
     // A job that has the turn blocks others, so it periodically runs uncharged to notice a cancel.
-    const isCancelCheck = isJobWithCost && this.#turns.some((turns) => turns.isDueForCheck(active));
+    const isCancelCheck = this.#isUnreadJobWithCost(active) &&
+      this.#turns.some((turns) => turns.isDueForCheck(active));
     const inherited = follows.find(({ obstacle }) => obstacle)?.obstacle;
     const charges = isCancelCheck || inherited
       ? []
       : this.#withoutPaid(active, this.#chargesOf(active));
-    const isScarce = charges.some((charge) => charge.cost > 0 && !isAmple(charge));
-    const looksFirst = isJobWithCost && isScarce && (this.#lookCounts.get(active) ?? 0) < MAX_LOOKS;
     if (this.#shares && charges.length > 0) charges.push(...this.#shares.charges(withShareGuards));
     const known = charges.find(({ knownWaitMs }) => knownWaitMs > 0);
     const earlier = known ? charges.slice(0, charges.indexOf(known)) : charges;
@@ -176,7 +200,7 @@ export class Bookings {
     // earlier charges are looked at if any of them costs more than 1.
     candidate.charges = !known || earlier.some(({ cost }) => cost > 1) ? earlier : [];
     candidate.obstacle = known ? { charge: known, waitMs: () => known.knownWaitMs } : inherited;
-    candidate.onlyLooks = isCancelCheck || looksFirst || known !== undefined;
+    candidate.onlyLooks = isCancelCheck || this.#isCountedLater(active) || known !== undefined;
   }
 
   /**

@@ -11,7 +11,7 @@ import {
   hasOneServer,
   type RedisStoreClient,
 } from "../idempotency/redis_client.ts";
-import type { BookingStore, BookingWindow } from "../../runtime/api/booking.ts";
+import { type Book, type BookingWindow, bookOf, withBook } from "../../runtime/api/booking.ts";
 import type { RateLimitStore } from "../../runtime/api/rate_limit_store.ts";
 import { checkOptions, namePart } from "../../internal/util/option_checks.ts";
 import { stepByScript } from "./script.ts";
@@ -66,31 +66,32 @@ export function redisRateLimitStore(
   // A function or a wrapper may choose the server by key or by caller, which no probe can rule out.
   const mayBook = hasHashTag || hasOneServer(client);
   let probe: Promise<boolean> | undefined;
-  const probingStore: Required<BookingStore> = {
-    ...store,
-    async book(booking, signal) {
-      if (!mayBook || this.take !== store.take) return undefined;
-      const needsProbe = !hasHashTag && booking.windows.length > 1;
-      if (needsProbe && !await (probe ??= keysShareServer(store))) return undefined;
-      return await store.book(booking, signal);
-    },
+  const book = bookOf(store)!;
+  const bookIfOnOneServer: Book = async (booking, signal) => {
+    if (!mayBook) return undefined;
+    const needsProbe = !hasHashTag && booking.windows.length > 1;
+    if (needsProbe && !await (probe ??= keysShareServer(store.pause, book))) return undefined;
+    return await book(booking, signal);
   };
-  return probingStore;
+  return { ...store, take: withBook(store.take, bookIfOnOneServer) };
 }
 
 /**
  * Pauses a window, and returns true if scripts with other first keys all see that pause. A proxy may
  * send a script to its first key's server, where the other keys then seem empty without any error.
  */
-async function keysShareServer(store: Required<BookingStore>): Promise<boolean> {
+async function keysShareServer(
+  pause: Required<RateLimitStore>["pause"],
+  book: Book,
+): Promise<boolean> {
   const newWindow = (): BookingWindow => ({ name: `>probe/${uuid()}`, max: 1, perMs: 1 });
   const paused = newWindow();
   try {
-    await store.pause(paused.name, PROBE_PAUSE_MS);
+    await pause(paused.name, PROBE_PAUSE_MS);
     const results = await Promise.all(
       Array.from(
         { length: PROBE_LOOKS },
-        () => store.book({ windows: [newWindow(), paused], messages: [] }),
+        () => book({ windows: [newWindow(), paused], messages: [] }),
       ),
     );
     return results.every((result) => result!.states[1]!.waitMs > 0);

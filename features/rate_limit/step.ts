@@ -7,12 +7,12 @@
  */
 
 import { storedId } from "../idempotency/store.ts";
-import type {
-  BookingCharge,
-  BookingMessage,
-  BookingResult,
-  BookingStore,
-  BookingWindow,
+import {
+  type BookingCharge,
+  type BookingMessage,
+  type BookingResult,
+  type BookingWindow,
+  withBook,
 } from "../../runtime/api/booking.ts";
 import type { RateLimitGrant, RateLimitStore } from "../../runtime/api/rate_limit_store.ts";
 import { integer, refuseOption } from "../../internal/util/option_checks.ts";
@@ -59,7 +59,7 @@ export type ApplyStep<Signal = AbortSignal | undefined> = (
   signal: Signal,
 ) => Promise<StepResult>;
 
-export function createStore(applyStep: ApplyStep): Required<BookingStore> {
+export function createStore(applyStep: ApplyStep): Required<RateLimitStore> {
   const apply = async (
     limits: readonly BookingWindow[],
     { messages = [], pauseMs = 0 }: Partial<Step>,
@@ -76,11 +76,7 @@ export function createStore(applyStep: ApplyStep): Required<BookingStore> {
     return (await apply([{ name, max, perMs }], { messages }, signal)).states[0]!;
   };
   return {
-    take,
-    async book({ windows, messages }, signal) {
-      // A copy with its own `take` expects every start to pass through that.
-      return this.take === take ? await apply(windows, { messages }, signal) : undefined;
-    },
+    take: withBook(take, ({ windows, messages }, signal) => apply(windows, { messages }, signal)),
     async pause(name, forMs) {
       if (typeof forMs !== "number" || !(forMs >= 0)) {
         refuseOption("forMs", forMs, "a number of at least 0");

@@ -1,7 +1,10 @@
 /**
- * The internal method `book` of the built-in rate limit stores, which decides on several messages
+ * The internal function `book` of the built-in rate limit stores, which decides on several messages
  * under several limits in one atomic step. A _window_ holds the starts and the pause of one name,
  * exactly as `take` and `pause` keep them.
+ *
+ * A program that wraps or replaces a store's `take` expects every start to pass through its own
+ * function. So `book` is a property of `take`, not of the store, and such a store does not have it.
  *
  * @module
  */
@@ -66,11 +69,26 @@ export interface BookingResult {
   readonly states: readonly WindowState[];
 }
 
-export interface BookingStore extends RateLimitStore {
-  /**
-   * Resolves to undefined, with nothing counted, if this store cannot book: its `take` has been
-   * replaced, or its keys are on different servers. The caller then uses `take` from there on.
-   * It must be called as a method, because it inspects `this.take`.
-   */
-  book?(booking: Booking, signal?: AbortSignal): Promise<BookingResult | undefined>;
+/**
+ * Resolves to undefined, with nothing counted, if the store cannot book, for example because its
+ * keys are on different servers. The caller then uses `take` from there on.
+ */
+export type Book = (booking: Booking, signal?: AbortSignal) => Promise<BookingResult | undefined>;
+
+type Take = RateLimitStore["take"];
+
+interface BookingTake extends Take {
+  readonly book?: Book;
+  /** The function that `book` belongs to. A proxy of that function has both properties too. */
+  readonly original?: Take;
+}
+
+/** Adds `book` to the function `take`, or replaces it, and returns `take`. */
+export function withBook(take: Take, book: Book): Take {
+  return Object.assign(take, { book, original: take });
+}
+
+/** Returns a store's `book`, or undefined for a custom store. */
+export function bookOf({ take }: { readonly take: BookingTake }): Book | undefined {
+  return (take.original ?? take) === take ? take.book : undefined;
 }

@@ -30,7 +30,7 @@ import type { ClientInternals } from "../api/internals.ts";
 import type { MessageDefinition } from "../api/message.ts";
 import type { ScheduleOptions, ScheduleRule } from "../api/publish_options.ts";
 import type { Companion, ResolvedOptions } from "../api/options.ts";
-import type { BookingStore } from "../api/booking.ts";
+import { bookOf, withBook } from "../api/booking.ts";
 import type { RateLimitStore } from "../api/rate_limit_store.ts";
 import type { ConsumeResult, WorkerOptions } from "../api/run_options.ts";
 import type { ActiveDelivery } from "./active_delivery.ts";
@@ -287,13 +287,12 @@ export function companionSlot(
 }
 
 /** Returns the companion's store of shared rate limits, which can be used before the link loads. */
-export function rateLimitStoreOf({ ready }: CompanionSlot): BookingStore {
+export function rateLimitStoreOf({ ready }: CompanionSlot): RateLimitStore {
   return {
-    book: async (booking, signal) => {
-      const store: BookingStore = (await ready).rateLimits();
-      return await store.book?.(booking, signal);
-    },
-    take: async (name, request) => await (await ready).rateLimits().take(name, request),
+    take: withBook(
+      async (name, request) => await (await ready).rateLimits().take(name, request),
+      async (booking, signal) => await bookOf((await ready).rateLimits())?.(booking, signal),
+    ),
     pause: async (name, forMs) => await (await ready).rateLimits().pause?.(name, forMs),
   };
 }

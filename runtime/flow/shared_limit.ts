@@ -7,7 +7,7 @@
  * A handler starts shortly after its grant, so uneven delays in the store and the plugins can move a
  * start into the next period. Only an unusual delay voids a grant (`lateness.ts`). The limit can
  * also be exceeded once if Redis loses its key. A grant is never refunded, so duplicates count
- * against the limit, as do the first messages that turn out to be cancelled.
+ * against the limit, as do the first jobs without a cost that turn out to be cancelled.
  *
  * If a custom store has no `pause`, a `RateLimitError` pauses only this client. A custom store can
  * also make a key recover more slowly from a pause: messages that other processes have moved to the
@@ -27,7 +27,7 @@ import {
   withoutStalls,
   withTimeout,
 } from "../../internal/util/timeouts.ts";
-import type { Booking, BookingResult, BookingStore, WindowState } from "../api/booking.ts";
+import { type Booking, type BookingResult, bookOf, type WindowState } from "../api/booking.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
 import type {
   PausedGrant,
@@ -110,7 +110,7 @@ export class SharedLimit {
   /** Set for a limit without a key, if the queue has a shared limit with one and a longer period. */
   readonly spares: SpareStarts | undefined;
   readonly #limit: RateLimitOptions;
-  readonly #store: BookingStore;
+  readonly #store: RateLimitStore;
   readonly #env: SharedLimitEnvironment;
   /** True while a call is in flight that only updates the last answer. */
   #isRefreshing = false;
@@ -204,13 +204,13 @@ export class SharedLimit {
 
   /** Returns true if both limits count in one store, which has `book`. */
   canBookWith(other: SharedLimit): boolean {
-    return this.#store === other.#store && typeof this.#store.book === "function";
+    return this.#store === other.#store && bookOf(this.#store) !== undefined;
   }
 
   /** Books in the limit's store. Returns undefined if there is no answer. */
   book(booking: Booking): Promise<Timed<BookingResult | "declined"> | undefined> {
     return this.#call(
-      async (signal) => await this.#store.book!(booking, signal) ?? "declined",
+      async (signal) => await bookOf(this.#store)?.(booking, signal) ?? "declined",
       (result) =>
         result !== "declined" &&
         booking.messages.some(({ onlyLooks }, index) => !onlyLooks && !result.refusals[index]),

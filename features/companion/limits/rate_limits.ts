@@ -6,7 +6,7 @@
 
 import type { Clock } from "../../../core/clock.ts";
 import { BabelQueueError } from "../../../core/errors.ts";
-import type { BookingStore } from "../../../runtime/api/booking.ts";
+import { type Book, bookOf, withBook } from "../../../runtime/api/booking.ts";
 import type { RateLimitStore } from "../../../runtime/api/rate_limit_store.ts";
 import type { Names } from "../store/names.ts";
 import type { CompanionStore } from "../store/store.ts";
@@ -29,13 +29,14 @@ export function sharedRateLimits(
   };
 }
 
-function withScope(limits: BookingStore | undefined, scope: string): BookingStore | undefined {
-  return limits && {
-    async book({ windows, messages }, signal) {
-      const scoped = windows.map((window) => ({ ...window, name: scope + window.name }));
-      return await limits.book?.({ windows: scoped, messages }, signal);
-    },
-    take: (name, request) => limits.take(scope + name, request),
+function withScope(limits: RateLimitStore | undefined, scope: string): RateLimitStore | undefined {
+  if (!limits) return undefined;
+  const book: Book = async ({ windows, messages }, signal) => {
+    const scoped = windows.map((window) => ({ ...window, name: scope + window.name }));
+    return await bookOf(limits)?.({ windows: scoped, messages }, signal);
+  };
+  return {
+    take: withBook((name, request) => limits.take(scope + name, request), book),
     ...(limits.pause && { pause: async (name, forMs) => await limits.pause!(scope + name, forMs) }),
   };
 }

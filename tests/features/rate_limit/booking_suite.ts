@@ -8,11 +8,12 @@
  */
 
 import assert from "node:assert/strict";
-import type {
-  BookingMessage,
-  BookingResult,
-  BookingStore,
-  BookingWindow,
+import type { RateLimitStore } from "@bq/core/rate-limit";
+import {
+  type BookingMessage,
+  type BookingResult,
+  type BookingWindow,
+  bookOf,
 } from "../../../runtime/api/booking.ts";
 
 export const HOUR_MS = 3_600_000;
@@ -33,18 +34,18 @@ export function messageOf(
 
 /** Books the messages, and asserts that the store does not decline. */
 export async function book(
-  store: BookingStore,
+  store: RateLimitStore,
   windows: readonly BookingWindow[],
   messages: readonly BookingMessage[],
 ): Promise<BookingResult> {
-  const result = await store.book!({ windows, messages });
+  const result = await bookOf(store)!({ windows, messages });
   assert.ok(result, "the store declined the booking");
   return result;
 }
 
 /** Returns the starts that are left in each window, as `take` reports them. */
 export function startsLeft(
-  store: BookingStore,
+  store: RateLimitStore,
   windows: readonly BookingWindow[],
 ): Promise<number[]> {
   return Promise.all(
@@ -62,7 +63,7 @@ function outcomesOf({ refusals }: BookingResult): unknown[] {
 }
 
 /** Each test gets an empty store. No test needs a period to end. */
-export const BOOKING_CASES: Readonly<Record<string, (store: BookingStore) => Promise<void>>> = {
+export const BOOKING_CASES: Readonly<Record<string, (store: RateLimitStore) => Promise<void>>> = {
   async "book() counts a message in all its windows or in none"(store) {
     const windows = [windowOf("total", 3), windowOf("ann", 1, 2), windowOf("bob", 5, 2)];
     const [ann, bob] = [messageOf({ 0: 1, 1: 1 }), messageOf({ 0: 1, 2: 1 })];
@@ -169,12 +170,10 @@ export const BOOKING_CASES: Readonly<Record<string, (store: BookingStore) => Pro
     assert.deepEqual(left, [10 - ann - bob, 3 - ann, 20 - bob]);
   },
 
-  async "book() counts nothing if its signal has aborted, or if take was replaced"(store) {
+  async "book() counts nothing if its signal has aborted"(store) {
     const booking = { windows: [windowOf("total", 1)], messages: [messageOf({ 0: 1 })] };
-    const copy: BookingStore = { ...store, take: (name, request) => store.take(name, request) };
 
-    assert.equal(await copy.book!(booking), undefined);
-    await assert.rejects(store.book!(booking, AbortSignal.abort(new Error("late"))), /late/);
+    await assert.rejects(bookOf(store)!(booking, AbortSignal.abort(new Error("late"))), /late/);
 
     assert.deepEqual(await startsLeft(store, booking.windows), [1]);
   },

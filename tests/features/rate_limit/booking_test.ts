@@ -15,7 +15,8 @@ import { Cluster, Redis } from "ioredis";
 import { sharedRateLimits } from "../../../features/companion/limits/rate_limits.ts";
 import { Names } from "../../../features/companion/store/names.ts";
 import { hasOneServer } from "../../../features/idempotency/redis_client.ts";
-import type { BookingStore } from "../../../runtime/api/booking.ts";
+import type { RateLimitStore } from "../../../runtime/api/rate_limit_store.ts";
+import { bookOf } from "../../../runtime/api/booking.ts";
 import { createStore } from "../../../transports/redis/companion/companion.ts";
 import { absentMiniredis, startMiniredis } from "../../fixtures/brokers/miniredis.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
@@ -39,7 +40,7 @@ const databases = await clientsOfFile();
 
 /** Runs `body` with a companion's store as the documented Redis user, on an empty server. */
 async function withRedisUser(
-  body: (store: BookingStore, admin: Redis) => Promise<void>,
+  body: (store: RateLimitStore, admin: Redis) => Promise<void>,
 ): Promise<void> {
   const admin = new Redis(redis().url);
   await admin.flushall();
@@ -77,9 +78,9 @@ for (const [behaviour, run] of Object.entries(BOOKING_CASES)) {
 }
 
 test("without a hash tag, book() declines for a function, which may choose the server by key", async () => {
-  const store: BookingStore = redisRateLimitStore(() => assert.fail("a command was sent"));
+  const store = redisRateLimitStore(() => assert.fail("a command was sent"));
   const windows = [windowOf("a", 1), windowOf("b", 1)];
-  assert.equal(await store.book!({ windows, messages: [IN_BOTH_WINDOWS] }), undefined);
+  assert.equal(await bookOf(store)!({ windows, messages: [IN_BOTH_WINDOWS] }), undefined);
 });
 
 test(
@@ -94,11 +95,11 @@ test(
         call: ([command, ...args]: string[], firstKey: string) =>
           serverByKey.getOrInsert(firstKey, servers[serverByKey.size % 2]!).call(command!, ...args),
       };
-      const store: BookingStore = redisRateLimitStore(client);
+      const store = redisRateLimitStore(client);
       const windows = [windowOf("a", 1), windowOf("b", 1)];
       try {
         assert.ok(hasOneServer(client));
-        assert.equal(await store.book!({ windows, messages: [IN_BOTH_WINDOWS] }), undefined);
+        assert.equal(await bookOf(store)!({ windows, messages: [IN_BOTH_WINDOWS] }), undefined);
         assert.deepEqual(await startsLeft(store, windows), [1, 1]);
       } finally {
         await Promise.all(servers.map((server) => server.quit()));
@@ -111,13 +112,13 @@ test(
   "on a cluster without a hash tag, book() declines, and counts nothing",
   () =>
     withCluster(async (client) => {
-      const store: BookingStore = redisRateLimitStore(client);
+      const store = redisRateLimitStore(client);
       const booking = {
         windows: [windowOf("a", 1), windowOf("b", 1)],
         messages: [IN_BOTH_WINDOWS],
       };
 
-      assert.equal(await store.book!(booking), undefined);
+      assert.equal(await bookOf(store)!(booking), undefined);
 
       assert.deepEqual(await startsLeft(store, booking.windows), [1, 1]);
     }),
@@ -128,7 +129,7 @@ test(
   "book() rejects after another error of Redis, and books again afterwards",
   () =>
     withRedisUser(async (_, admin) => {
-      const store: BookingStore = redisRateLimitStore(admin);
+      const store = redisRateLimitStore(admin);
       const windows = [windowOf("a", 2), windowOf("b", 2)];
       await admin.set("bq:rate:b", "not a hash");
       await assert.rejects(book(store, windows, [IN_BOTH_WINDOWS]), /WRONGTYPE/);
@@ -181,17 +182,17 @@ test(
 );
 
 test("a companion books under the names that it takes under, unless its store cannot book", async () => {
-  const scoped = (store: CompanionStore): BookingStore =>
+  const scoped = (store: CompanionStore): RateLimitStore =>
     sharedRateLimits(store, new Names(memory()), systemClock)();
   const booking = { windows: [windowOf("a", 3)], messages: [messageOf({ 0: 1 })] };
   const store = new MemoryCompanionStore();
   await book(scoped(store), booking.windows, booking.messages);
 
   const builtIn = store.rateLimits();
-  const take: BookingStore["take"] = (name, request) => builtIn.take(name, request);
+  const take: RateLimitStore["take"] = (name, request) => builtIn.take(name, request);
   for (const limits of [{ take }, { ...builtIn, take }]) {
     store.rateLimits = () => limits;
-    assert.equal(await scoped(store).book!(booking), undefined);
+    assert.equal(await bookOf(scoped(store))!(booking), undefined);
   }
 
   assert.deepEqual(await startsLeft(scoped(store), booking.windows), [2]);

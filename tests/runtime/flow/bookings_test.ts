@@ -9,27 +9,35 @@
 
 import assert from "node:assert/strict";
 import type { RunOptions } from "@bq/core";
+import { MemoryCompanionStore } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
-import type { BookingStore } from "../../../runtime/api/booking.ts";
+import type { RateLimitStore } from "@bq/core/rate-limit";
+import { type Book, bookOf, withBook } from "../../../runtime/api/booking.ts";
 import { type Fleet, key, URN, withFleet } from "../../features/companion/fleet_fixture.ts";
 import { test } from "../../fixtures/harness.ts";
+import { advanceUntilSettled } from "../../fixtures/client.ts";
 
 const STORE_KINDS = ["built-in", "custom"] as const;
 
 /** Returns a store that is `roundTripMs` away, and the names of the methods that were called. */
 function distantStore(fleet: Fleet, kind: typeof STORE_KINDS[number], roundTripMs: number) {
-  const limits: BookingStore = fleet.store.rateLimits(fleet.clock);
+  const limits = fleet.store.rateLimits(fleet.clock);
   const calls: string[] = [];
   const away = <T>(method: string, call: () => Promise<T>): Promise<T> => {
     calls.push(method);
     return fleet.callAway(roundTripMs, call);
   };
-  const store: BookingStore = {
+  const store: RateLimitStore = {
     take: (name, request) => away("take", () => limits.take(name, request)),
     pause: (name, forMs) => away("pause", () => limits.pause!(name, forMs)),
-    ...kind === "built-in" && { book: (booking) => away("book", () => limits.book!(booking)) },
   };
-  return { store, calls };
+  const book: Book = (booking) => away("book", () => bookOf(limits)!(booking));
+  return { store: kind === "built-in" ? bookingWith(store, book) : store, calls };
+}
+
+/** Returns a copy of `store` that has this `book`. */
+function bookingWith(store: RateLimitStore, book: Book): RateLimitStore {
+  return { ...store, take: withBook((name, request) => store.take(name, request), book) };
 }
 
 function startWorkers(fleet: Fleet, count: number, run: RunOptions): void {
@@ -64,31 +72,166 @@ test("a lower queue's job with a cost and a key starts after one call of the sto
     assert.deepEqual(calls, ["book"]);
   }));
 
+const DAY_MS = 86_400_000;
+
+function tokensOf({ data }: { data: Record<string, unknown> }): number {
+  return Number(data.tokens);
+}
+
+for (const kind of STORE_KINDS) {
+  test(`cancelled jobs spend none of an ample quota in a ${kind} store`, () =>
+    withFleet(async (fleet) => {
+      const { store } = distantStore(fleet, kind, 2);
+      const { bq } = fleet.member({});
+      const jobs = new Jobs(bq);
+      const publish = (tokens: number) =>
+        advanceUntilSettled(jobs.publish(URN, { tokens }), fleet.clock);
+      const started: unknown[] = [];
+      jobs.handle(URN, ({ tokens }) => void started.push(tokens));
+      for (let n = 0; n < 5; n++) {
+        await advanceUntilSettled(jobs.cancel(await publish(50)), fleet.clock);
+      }
+      void bq.run({
+        concurrency: 10,
+        rateLimit: { max: 1_000, perMs: DAY_MS, cost: tokensOf, store },
+      });
+      await fleet.clock.advance(5_000);
+
+      // This job needs the whole quota.
+      await publish(1_000);
+      await fleet.clock.advance(5_000);
+
+      assert.deepEqual(started, [1_000]);
+    }));
+}
+
+test("jobs under an ample quota wait for the pause of their key without reading their records", () =>
+  withFleet(async (fleet) => {
+    const { store } = distantStore(fleet, "built-in", 2);
+    const { bq, seen } = fleet.member({});
+    let startCount = 0;
+    const jobs = new Jobs(bq).handle(URN, () => void startCount++);
+    const rateLimit = { name: "api", max: 1_000_000, perMs: 60_000, key, cost: () => 10, store };
+    void bq.run({ concurrency: 10, rateLimit });
+    const publish = () => advanceUntilSettled(jobs.publish(URN, { key: "shop" }), fleet.clock);
+    await publish();
+    await fleet.clock.advance(1_000);
+
+    // Another worker gets an HTTP 429. This worker learns of the pause when it counts its next job.
+    await fleet.store.rateLimits(fleet.clock).pause!("api/60000/shop", 10_000);
+    await publish();
+    await fleet.clock.advance(1_000);
+    for (let n = 0; n < 3; n++) await publish();
+    await fleet.clock.advance(1_000);
+    const deferredCount = seen.events.filter(({ type }) => type === "deferred").length;
+    assert.deepEqual({ startCount, deferredCount }, { startCount: 1, deferredCount: 1 });
+
+    await fleet.clock.advance(20_000);
+    assert.equal(startCount, 5);
+  }));
+
+test("one booking in a near store asks for at most 2 % of a limit without a cost", () =>
+  withFleet(async (fleet) => {
+    const { store: near } = distantStore(fleet, "built-in", 2);
+    const sizes: number[] = [];
+    const store = bookingWith(near, (booking) => {
+      sizes.push(booking.messages.length);
+      return bookOf(near)!(booking);
+    });
+    await fleet.publish(12, () => ({ ms: 1_000 }));
+    fleet.start({ concurrency: 12, rateLimit: { max: 200, perMs: 60_000, store } });
+    await fleet.clock.advance(500);
+    assert.deepEqual(sizes, [4, 4, 4]);
+  }));
+
+test("if two messages of one booking compete for room, the earlier promise wins", () =>
+  withFleet(async (fleet) => {
+    let limits = fleet.store.rateLimits(fleet.clock);
+    const store = bookingWith(limits, (booking) => bookOf(limits)!(booking));
+    const limit = { max: 100, perMs: 60_000 };
+    const { bq } = fleet.member({});
+    const started: unknown[] = [];
+    bq.handle(URN, ({ tokens }) => void started.push(tokens));
+    // Other workers use half of the quota until 60 s, and almost all the rest until 80 s.
+    await limits.take("api/60000", { ...limit, count: 50 });
+    await fleet.clock.advance(20_000);
+    await limits.take("api/60000", { ...limit, count: 49 });
+
+    // The first message fits at 60 s, so it is promised an earlier start than the second.
+    for (const tokens of [10, 95]) await bq.publish(URN, { tokens });
+    const rateLimit = { ...limit, name: "api", cost: tokensOf, store };
+    void bq.run({ concurrency: 2, rateLimit });
+    await fleet.clock.advance(10_000);
+
+    // The store loses its data. Both messages try again at 50 s, and only one of them fits.
+    limits = new MemoryCompanionStore().rateLimits(fleet.clock);
+    await fleet.clock.advance(25_000);
+
+    assert.deepEqual(started, [10]);
+  }));
+
 test("a store that declines to book is asked once, and its limit still holds", () =>
   withFleet(async (fleet) => {
     let bookCount = 0;
-    const store: BookingStore = {
-      ...fleet.rateLimitStore(2),
-      book: () => Promise.resolve(void bookCount++),
-    };
+    const store = bookingWith(fleet.rateLimitStore(2), () => Promise.resolve(void bookCount++));
     await fleet.publish(20, () => ({ ms: 0 }));
     fleet.start({ concurrency: 10, rateLimit: { max: 5, perMs: 60_000, store } });
     await fleet.clock.advance(5_000);
     assert.deepEqual({ starts: fleet.runs.length, bookCount }, { starts: 5, bookCount: 1 });
   }));
 
+type Take = RateLimitStore["take"];
+
+/** Each function returns a store in which `own` replaces or wraps the built-in `take`. */
+const TAKE_WRAPPERS: Record<string, (builtIn: RateLimitStore, own: Take) => RateLimitStore> = {
+  "a copy of the store": (builtIn, own) => ({ ...builtIn, take: own }),
+  "a proxy that calls every method of the store without `this`": (builtIn, own) =>
+    new Proxy(builtIn, {
+      get(target, name) {
+        const method = name === "take" ? own : Reflect.get(target, name);
+        return method && ((...args: unknown[]) => method(...args));
+      },
+    }),
+  "a proxy of the function": (builtIn, own) => ({
+    ...builtIn,
+    take: new Proxy(builtIn.take, { apply: (_, __, [name, request]) => own(name, request) }),
+  }),
+  "a function with copied properties": (builtIn, own) => ({
+    ...builtIn,
+    take: Object.assign(own, builtIn.take),
+  }),
+};
+
+for (const [what, wrap] of Object.entries(TAKE_WRAPPERS)) {
+  for (const place of ["a limit", "the companion"]) {
+    test(`every start passes through a take() that is wrapped by ${what}, in ${place}`, () =>
+      withFleet(async (fleet) => {
+        const builtIn = fleet.store.rateLimits(fleet.clock);
+        let takenCount = 0;
+        const store = wrap(builtIn, async (name, request) => {
+          const grant = await builtIn.take(name, request);
+          takenCount += grant.taken;
+          return grant;
+        });
+        if (place === "the companion") fleet.store.rateLimits = () => store;
+        const where = place === "the companion" ? { shared: true } : { store };
+        await fleet.publish(20, () => ({ ms: 0 }));
+        fleet.start({ concurrency: 10, rateLimit: { max: 5, perMs: 60_000, ...where } });
+        await fleet.clock.advance(5_000);
+        assert.deepEqual({ starts: fleet.runs.length, takenCount }, { starts: 5, takenCount: 5 });
+      }));
+  }
+}
+
 test("while bookings fail, nothing starts, the worker backs off, and no attempt is used", () =>
   withFleet(async (fleet) => {
     const { store: healthy } = distantStore(fleet, "built-in", 2);
     let failureCount = 0;
-    const store: BookingStore = {
-      ...healthy,
-      book(booking) {
-        if (fleet.clock.elapsed() >= 10_000) return healthy.book!(booking);
-        failureCount++;
-        return Promise.reject(new Error("down"));
-      },
-    };
+    const store = bookingWith(healthy, (booking) => {
+      if (fleet.clock.elapsed() >= 10_000) return bookOf(healthy)!(booking);
+      failureCount++;
+      return Promise.reject(new Error("down"));
+    });
     const rateLimit = [
       { name: "requests", max: 100, perMs: 1_000, store },
       { name: "tokens", max: 1_000, perMs: 60_000, cost: () => 10, store },
@@ -108,15 +251,12 @@ test("a booking that is too late for a short period does not waste a daily quota
   withFleet(async (fleet) => {
     const { store: punctual } = distantStore(fleet, "built-in", 2);
     let bookCount = 0;
-    const store: BookingStore = {
-      ...punctual,
-      async book(booking) {
-        const isHeldUp = ++bookCount % 5 === 0;
-        const result = await punctual.book!(booking);
-        if (isHeldUp) await fleet.clock.sleep(400);
-        return result;
-      },
-    };
+    const store = bookingWith(punctual, async (booking) => {
+      const isHeldUp = ++bookCount % 5 === 0;
+      const result = await bookOf(punctual)!(booking);
+      if (isHeldUp) await fleet.clock.sleep(400);
+      return result;
+    });
     const rateLimit = [
       { name: "all", max: 5, perMs: 1_000, store },
       { name: "each", max: 1, perMs: 86_400_000, key, store },
@@ -200,7 +340,7 @@ test("weights count under the names that workers of other releases must agree on
   withFleet(async (fleet) => {
     const remote = fleet.rateLimitStore(2);
     const names = new Set<string>();
-    const store: BookingStore = {
+    const store: RateLimitStore = {
       ...remote,
       take: (name, request) => (names.add(name), remote.take(name, request)),
     };

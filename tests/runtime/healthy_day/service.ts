@@ -27,6 +27,8 @@ import { type FakeClock, fakeClock } from "@bq/core/testing";
 import type { Delivery, Subscription, Transport } from "@bq/core/transport";
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
+import type { RateLimitStore } from "@bq/core/rate-limit";
+import { bookOf, withBook } from "../../../runtime/api/booking.ts";
 import type { StoredTimer } from "../../../features/companion/store/store.ts";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import type { Traits } from "../traits/simulated_broker.ts";
@@ -269,6 +271,12 @@ export class Service {
       .filter(({ queue }) => queue.startsWith("line ")).length;
   }
 
+  /** Counts the calls of a built-in rate limit store, and keeps its ability to book. */
+  #countRateCalls(store: RateLimitStore): RateLimitStore {
+    const { take, pause, book } = this.#countCalls("rates", { ...store, book: bookOf(store)! });
+    return { take: withBook(take, book), pause: pause! };
+  }
+
   /** Wraps `target` so that its method calls are counted in `calls`. */
   #countCalls<T extends object>(component: string, target: T): T {
     return new Proxy(target, {
@@ -277,7 +285,7 @@ export class Service {
         if (typeof member !== "function") return member;
         return (...args: unknown[]) => {
           if (name === "rateLimits") {
-            return this.#countCalls("rates", Reflect.apply(member, target, args));
+            return this.#countRateCalls(Reflect.apply(member, target, args));
           }
           const call = `${isAboutCaps(args[0]) ? "caps" : component}.${String(name)}`;
           this.calls[call] = (this.calls[call] ?? 0) + 1;

@@ -20,7 +20,13 @@ import {
 import { type ClaimingStore, InMemoryStore } from "@bq/core/idempotency";
 import type { RateLimitGrant, RateLimitRequest, RateLimitStore } from "@bq/core/rate-limit";
 import { markFull } from "@bq/core/transport";
-import type { Booking, BookingResult, BookingStore } from "../../../runtime/api/booking.ts";
+import {
+  type Book,
+  type Booking,
+  type BookingResult,
+  bookOf,
+  withBook,
+} from "../../../runtime/api/booking.ts";
 import { withUnused } from "../../../runtime/api/rate_limit_store.ts";
 import { ProcessClock } from "../time.ts";
 import { withoutPadding } from "./broker.ts";
@@ -124,8 +130,8 @@ export class Stores {
   }
 
   limitsOf(client: Client): RateLimitStore {
-    const store = this.#connect<Required<BookingStore>>(client, "limits");
-    return this.#world.has("booking") ? store : { take: store.take, pause: store.pause };
+    const { take, pause, book } = this.#connect<Required<BookingLimits>>(client, "limits");
+    return { take: this.#world.has("booking") ? withBook(take, book) : take, pause };
   }
 
   #connect<Store>(client: Client, name: StoreName): Store {
@@ -269,14 +275,19 @@ function countBooked({ messages }: Booking, { refusals }: BookingResult): number
   return messages.filter(({ onlyLooks }, index) => !onlyLooks && !refusals[index]).length;
 }
 
+/** A store with `book` as a method, so that `#connect` delays it like the other methods. */
+interface BookingLimits extends RateLimitStore {
+  book: Book;
+}
+
 /** The built-in store, which reports the starts that it books. A worker then only looks by `take`. */
-function bookingLimits(world: World): BookingStore {
+function bookingLimits(world: World): BookingLimits {
   const clock = new ProcessClock(world.time, 0, () => 0);
-  const store: BookingStore = new MemoryCompanionStore().rateLimits(clock);
+  const store = new MemoryCompanionStore().rateLimits(clock);
   return {
     ...store,
     async book(booking): Promise<BookingResult> {
-      const result = (await store.book!(booking))!;
+      const result = (await bookOf(store)!(booking))!;
       const taken = countBooked(booking, result);
       if (taken > 0) world.log.step("limits", `book ${taken}`);
       world.notifyRules((rule) => rule.granted?.(taken));

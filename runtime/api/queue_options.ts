@@ -97,15 +97,31 @@ function ownOptionsOf(queue: string, value: unknown): FlowOptions {
   return { concurrency: value as number };
 }
 
+/** Returns true for a user's limit that counts in a store, and has no key. */
+export function isSharedTotal(limit: RateLimitOptions): boolean {
+  return !limit.key && Boolean(limit.shared || limit.store) && !isYieldLimit(limit);
+}
+
 /**
  * Returns the limit that a queue pauses while it lacks starts of a shared rate limit, so that the
- * queues of _other_ workers yield to it. The result is undefined if no shared limit is without a key,
- * and for the last queue of a strict order.
+ * queues of _other_ workers yield to it. In a strict order a queue has one, and with weights one for
+ * each period. The result is undefined if no shared limit is without a key, and for the last queue of
+ * a strict order.
+ *
+ * All workers must derive the same stored name, so it comes from the first limit that fits, in the
+ * user's order.
+ *
+ * @param lackingPerMs The period of the limit whose starts the queue lacks. Only weights need it.
  */
-export function yieldLimitOf(queue: string, order: QueueOrder): RateLimitOptions | undefined {
-  const limit = order.flow.rateLimits.find(({ key, shared, store }) => !key && (shared || store));
-  const isLast = !order.weights && queue === order.queues.at(-1);
-  return limit && !isLast ? yieldLimitFor(limit, queue) : undefined;
+export function yieldLimitOf(
+  queue: string,
+  { queues, weights, flow }: QueueOrder,
+  lackingPerMs?: number,
+): RateLimitOptions | undefined {
+  if (!weights && queue === queues.at(-1)) return undefined;
+  const totals = flow.rateLimits.filter(isSharedTotal);
+  const limit = weights ? totals.find(({ perMs }) => perMs === lackingPerMs) : totals[0];
+  return limit && yieldLimitFor(limit, queue);
 }
 
 /** Returns a limit with the store and period of `limit`, which is never full, and is `owner`'s own. */

@@ -59,6 +59,20 @@ export interface ReachedLimit {
 }
 
 /**
+ * A queue's part of the starts under the weights of `priority`.
+ *
+ * @internal
+ */
+export interface QueueShare {
+  /** The other queues in `priority`. */
+  readonly others: readonly string[];
+  /** The queue's own weight. */
+  readonly weight: number;
+  /** The sum of all weights. */
+  readonly totalWeight: number;
+}
+
+/**
  * The limits that hold back one worker's messages. A field is absent if it does not apply.
  *
  * @internal
@@ -76,6 +90,8 @@ export interface Waits {
   readonly fullCap?: number;
   /** The rate limits that have been reached. */
   readonly rateLimits?: readonly ReachedLimit[];
+  /** The queue's share, while it waits for a limit that the weights of `priority` divide. */
+  readonly share?: QueueShare;
   /** The queues before this one in a strict `priority`, while this one gets no handler slot. */
   readonly behind?: readonly string[];
 }

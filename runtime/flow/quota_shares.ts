@@ -1,5 +1,6 @@
 /**
- * Divides a shared quota by the weights of `priority`, among the queues of all workers.
+ * Divides the shared limits without a key by the weights of `priority`, among the queues of all
+ * workers. The limits of each period form one _quota_, which is divided by itself:
  *
  * 1. A queue that is short of starts signals it by pausing its _yield limit_ (`rate_claim.ts`). The
  *    other queues read that limit as a guard (`charges.ts`). If it refuses, they remember the pause
@@ -13,12 +14,48 @@
  */
 
 import type { Clock } from "../../core/clock.ts";
+import type { RateLimitOptions } from "../api/flow_options.ts";
 import { UNREACHABLE_MAX, yieldLimitFor } from "../api/queue_options.ts";
 import type { Charge, SharedCounter } from "./charges.ts";
 import { counterNameOf, type Refusal } from "./counters.ts";
 
+/** One queue's shares of all quotas. */
 export class QuotaShares {
-  /** The shared limits without a key. The first gives the share its store and its period. */
+  readonly #shares: readonly Share[];
+
+  /** @param counters The shared limits without a key, in the user's order. */
+  constructor(
+    queue: string,
+    weights: ReadonlyMap<string, number>,
+    counters: readonly SharedCounter[],
+    clock: Clock,
+  ) {
+    const quotas = Map.groupBy(counters, ({ limit }) => limit.perMs);
+    this.#shares = [...quotas.values()].map((quota) => new Share(queue, weights, quota, clock));
+  }
+
+  /**
+   * Returns how much longer a share stays used up, or 0.
+   *
+   * @param only Counts only a share whose last refusal has named this limit.
+   */
+  waitMs(only?: RateLimitOptions): number {
+    return this.#shares.reduce((waitMs, share) => Math.max(waitMs, share.waitMs(only)), 0);
+  }
+
+  isGuard(charge: Charge): boolean {
+    return this.#shares.some((share) => share.isGuard(charge));
+  }
+
+  /** Returns what a start needs besides the limits themselves. */
+  charges(includesGuards: boolean): Charge[] {
+    return this.#shares.flatMap((share) => share.charges(includesGuards));
+  }
+}
+
+/** One queue's share of one quota. */
+class Share {
+  /** The quota's limits. The first gives the share its store and its name. */
   readonly #counters: readonly SharedCounter[];
   readonly #clock: Clock;
   readonly #weight: number;
@@ -27,7 +64,7 @@ export class QuotaShares {
   readonly #shareName: string;
   /** The window that counts the starts of all queues, to find their mean cost. */
   readonly #allStartsName: string;
-  #waitsUntilMs = -Infinity;
+  #lastRefusal: { readonly limit: RateLimitOptions; readonly untilMs: number } | undefined;
 
   constructor(
     queue: string,
@@ -47,20 +84,22 @@ export class QuotaShares {
     this.#allStartsName = nameOf(">starts");
   }
 
-  /** How much longer the queue's share stays used up; 0 or less if it is not. */
-  get waitMs(): number {
-    return this.#waitsUntilMs - this.#clock.elapsed();
+  /** Returns 0 or less if the share is not used up. */
+  waitMs(only?: RateLimitOptions): number {
+    const refusal = this.#lastRefusal;
+    if (refusal === undefined || (only && only !== refusal.limit)) return 0;
+    return refusal.untilMs - this.#clock.elapsed();
   }
 
   isGuard({ name }: Charge): boolean {
     return this.#otherWeights.has(name);
   }
 
-  /** Returns what a start needs besides the limits themselves. */
   charges(includesGuards: boolean): Charge[] {
     if (!this.#counters.some(({ store, name }) => store.wasScarce(name))) return [];
     const counter = this.#counters[0]!;
-    const { limit, store } = counter;
+    const { store } = counter;
+    const { limit, capacity } = this.#tightestLimit();
     const refuse = (waitMs: number): Refusal => ({ limit, name: this.#shareName, waitMs });
     const base = { counter, cost: 1, shareMax: UNREACHABLE_MAX, knownWaitMs: 0, refuse };
     const charges: Charge[] = [];
@@ -73,26 +112,32 @@ export class QuotaShares {
         firstPauseMs = Math.min(firstPauseMs, pausedMs);
       } else if (includesGuards) charges.push({ ...base, name, cost: 0 });
     }
-    const samePeriod = this.#counters.filter((other) => other.limit.perMs === limit.perMs);
-    const capacity = Math.min(
-      UNREACHABLE_MAX,
-      ...samePeriod.map((other) => this.#capacityOf(other)),
-    );
     charges.push({
       ...base,
       name: this.#shareName,
       ...firstPauseMs < Infinity && { shareMax: Math.ceil(capacity * this.#weight / totalWeight) },
-      knownWaitMs: this.waitMs,
+      knownWaitMs: this.waitMs(),
       refuse: (waitMs: number): Refusal => {
         // Wait only until the first of the other queues' pauses expires, as the share then grows.
-        this.#waitsUntilMs = this.#clock.elapsed() + Math.min(waitMs, firstPauseMs);
+        this.#lastRefusal = {
+          limit,
+          untilMs: this.#clock.elapsed() + Math.min(waitMs, firstPauseMs),
+        };
         return refuse(Math.min(waitMs, firstPauseMs));
       },
     });
-    if (samePeriod.some(({ turns }) => turns)) {
+    if (this.#counters.some(({ turns }) => turns)) {
       charges.push({ ...base, name: this.#allStartsName });
     }
     return charges;
+  }
+
+  /** Returns the limit that admits the fewest messages in a period, and that number. */
+  #tightestLimit(): { limit: RateLimitOptions; capacity: number } {
+    const capacities = this.#counters.map((counter) => this.#capacityOf(counter));
+    const capacity = Math.min(...capacities);
+    const { limit } = this.#counters[capacities.indexOf(capacity)]!;
+    return { limit, capacity: Math.min(UNREACHABLE_MAX, capacity) };
   }
 
   /** Returns how many messages a limit admits in a period. */

@@ -154,7 +154,7 @@ export class RateLimits {
 
   /** True if the queue has used up its weight's share of a shared quota. */
   get waitsForShare(): boolean {
-    return this.#shares !== undefined && this.#shares.waitMs > 0;
+    return this.#shares !== undefined && this.#shares.waitMs() > 0;
   }
 
   appliesTo(active: ActiveDelivery): boolean {
@@ -168,40 +168,38 @@ export class RateLimits {
   /**
    * Returns how many messages may start now, and if none may, the time until that can change.
    *
-   * @param onUsedUp Called with each limit that admits no start.
+   * @param only The one limit to answer for. By default, the answer holds for all limits together.
    */
-  allowance(onUsedUp?: (limit: RateLimitOptions) => void): Pick<RateLimitGrant, "left" | "waitMs"> {
+  allowance(only?: RateLimitOptions): Pick<RateLimitGrant, "left" | "waitMs"> {
     let left = Infinity;
     let waitMs = 0;
-    const restrictTo = (
-      grant: Pick<RateLimitGrant, "left" | "waitMs">,
-      limit?: RateLimitOptions,
-    ): void => {
-      if (limit && grant.left <= 0) onUsedUp?.(limit);
+    const restrictTo = (grant: Pick<RateLimitGrant, "left" | "waitMs">): void => {
       left = Math.min(left, grant.left);
       waitMs = Math.max(waitMs, grant.waitMs);
     };
     for (const { limit, name, turns } of this.#localCounters) {
       // The next message's key is unknown, so a keyed local limit cannot restrict receiving.
-      if (limit.key) continue;
+      if (limit.key || (only && limit !== only)) continue;
       const { left, waitMs, undecided } = this.#localCapacity(limit, name);
       if (undecided && !this.#watchedReservations.has(undecided)) {
         this.#watchedReservations.add(undecided);
         void undecided.then(this.#env.changed);
       }
-      restrictTo(turns?.allowance(left) ?? { left, waitMs: undecided ? Infinity : waitMs }, limit);
+      restrictTo(turns?.allowance(left) ?? { left, waitMs: undecided ? Infinity : waitMs });
     }
     for (const { limit, name, store, turns } of this.#sharedCounters) {
+      if (only && limit !== only) continue;
       // The next message's key is unknown, so a keyed limit only matters if its store is failing or
       // has yet to answer. The empty key serves to check that.
       const grant = store.peek(limit.key ? `${name}/` : name);
       if (store.failure || grant.waitMs === Infinity) restrictTo(grant);
       else if (!limit.key) {
         const left = grant.left + (store.spares?.count ?? 0);
-        restrictTo(turns?.allowance(left) ?? { left, waitMs: left > 0 ? 0 : grant.waitMs }, limit);
+        restrictTo(turns?.allowance(left) ?? { left, waitMs: left > 0 ? 0 : grant.waitMs });
       }
     }
-    if (this.waitsForShare) restrictTo({ left: 0, waitMs: this.#shares!.waitMs });
+    const shareWaitMs = this.#shares?.waitMs(only) ?? 0;
+    if (shareWaitMs > 0) restrictTo({ left: 0, waitMs: shareWaitMs });
     return { left, waitMs };
   }
 
@@ -268,14 +266,12 @@ export class RateLimits {
   }
 
   /**
-   * Updates what `allowance` knows of the shared limits, where that is older than `maxAgeMs`.
+   * Updates what `allowance` knows of a shared limit without a key, if that is older than `maxAgeMs`.
    * Returns true if an answer is pending. The workers are woken when it arrives.
    */
-  refresh(maxAgeMs: number): boolean {
-    const pending = this.#sharedCounters.filter(({ limit, name, store }) =>
-      !limit.key && store.refresh(name, maxAgeMs)
-    );
-    return pending.length > 0;
+  refresh(limit: RateLimitOptions, maxAgeMs: number): boolean {
+    const counter = this.#sharedCounters.find((counter) => counter.limit === limit);
+    return counter !== undefined && counter.store.refresh(counter.name, maxAgeMs);
   }
 
   /**

@@ -1,10 +1,12 @@
 /**
- * Keeps a part of the group's rate limit for a queue in `priority`.
+ * Keeps a part of one of the group's rate limits for a queue in `priority`. The queue has such a
+ * _claim_ for each limit without a key.
  *
  * A queue whose messages wait for their key has none ready at the moment when the limit admits
- * starts again, so a lower queue would take them all. After a refusal, the queue therefore _keeps_ as
- * many starts as its handlers can use in one period, minus those that it has had in the last one.
- * Before that it keeps none, or a few messages would reserve a day's quota that nobody exhausts.
+ * starts again, so a lower queue would take them all. After a refusal by this limit, the queue
+ * therefore _keeps_ as many starts as its handlers can use in one _span_, minus those that it has had
+ * in the last one. Before that it keeps none, or a few messages would reserve a day's quota that
+ * nobody exhausts. The span is the limit's period, unless that is long (`MAX_SPAN_MS`).
  *
  * One worker may hold all messages of the higher queue. So under a shared limit, the queue also
  * pauses its _yield limit_, which holds back the lower queues of all workers. With weights, the pause
@@ -15,7 +17,7 @@
 
 import { callAsPromise } from "../../internal/util/timeouts.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
-import { type QueueOrder, yieldLimitOf } from "../api/queue_options.ts";
+import { isSharedTotal, type QueueOrder, yieldLimitOf } from "../api/queue_options.ts";
 import { rateLimitStoreOf } from "../delivery/companion_link.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import { counterNameOf } from "../flow/counters.ts";
@@ -24,33 +26,62 @@ import { SlidingWindows } from "../flow/sliding_window.ts";
 /** The longest pause of a yield limit, which bounds how long it outlasts the queue's messages. */
 const MAX_PAUSE_MS = 2_000;
 
+/**
+ * A longer period is claimed only for this long, or for the queue's shortest period if that is
+ * longer. A claim on a whole hour's starts would hold up the lower queues for many minutes.
+ */
+const MAX_SPAN_MS = 60_000;
+
+/** A queue that must leave starts to others looks this often in a span whether there are more. */
+const LOOKS_PER_SPAN = 20;
+const MIN_LOOK_INTERVAL_MS = 20;
+
 /** The `max` of the window that only counts the queue's own starts. */
 const UNLIMITED = Number.MAX_SAFE_INTEGER;
 
-/** One queue's claim on the rate limits that have no key. Times are by `Clock.elapsed`. */
+/** Returns a queue's claims. Those of all queues in a group are in the same order. */
+export function createRateClaims(env: DeliveryEnvironment, order: QueueOrder): RateClaim[] {
+  const limits = order.flow.rateLimits.filter(({ key }) => !key);
+  const maxSpanMs = Math.max(MAX_SPAN_MS, Math.min(...limits.map(({ perMs }) => perMs)));
+  return limits.map((limit) => new RateClaim(env, order, limit, Math.min(limit.perMs, maxSpanMs)));
+}
+
+/** One queue's claim on one rate limit that has no key. Times are by `Clock.elapsed`. */
 export class RateClaim {
   readonly #env: DeliveryEnvironment;
-  readonly #order: QueueOrder;
-  /** The limit with the shortest period, if there is any. */
-  readonly limit: RateLimitOptions | undefined;
+  readonly limit: RateLimitOptions;
+  /** How often a queue that leaves starts of this limit to others should look for more. */
+  readonly lookIntervalMs: number;
+  readonly #spanMs: number;
+  /** Undefined if no queue of another worker needs to yield. */
+  readonly #yieldLimit: RateLimitOptions | undefined;
   readonly #ownStarts: SlidingWindows = new SlidingWindows();
-  /** The most messages that have run together in the current period, and in the one before. */
-  #peaks = { period: -Infinity, current: 0, previous: 0 };
+  /** The most messages that have run together in the current span, and in the one before. */
+  #peaks = { span: -Infinity, current: 0, previous: 0 };
   #lastStartAtMs = -Infinity;
+  /** The queue keeps starts between these two times. */
+  #keepsSinceMs = -Infinity;
   #keepsUntilMs = -Infinity;
   /** The end of the last pause that this queue has stored. */
   #pausedUntilMs = -Infinity;
 
-  constructor(env: DeliveryEnvironment, order: QueueOrder) {
+  constructor(
+    env: DeliveryEnvironment,
+    order: QueueOrder,
+    limit: RateLimitOptions,
+    spanMs: number,
+  ) {
     this.#env = env;
-    this.#order = order;
-    [this.limit] = order.flow.rateLimits.filter(({ key }) => !key)
-      .sort((a, b) => a.perMs - b.perMs);
+    this.limit = limit;
+    this.lookIntervalMs = Math.max(MIN_LOOK_INTERVAL_MS, spanMs / LOOKS_PER_SPAN);
+    this.#spanMs = spanMs;
+    this.#yieldLimit = isSharedTotal(limit)
+      ? yieldLimitOf(env.queue, order, limit.perMs)
+      : undefined;
   }
 
   /** Records a start of `count` messages in one slot. `busySlots` includes that slot. */
   started(count: number, busySlots: number): void {
-    if (this.limit === undefined) return;
     this.#countOwnStarts(count);
     this.#lastStartAtMs = this.#env.clock.elapsed();
     const peaks = this.#currentPeaks();
@@ -64,10 +95,16 @@ export class RateClaim {
    * @param unused What the limit has left, in its own units.
    */
   observe(isRefused: boolean, unused: number): void {
-    const { max, perMs } = this.limit!;
+    const { max, perMs } = this.limit;
     const nowMs = this.#env.clock.elapsed();
-    const isStillScarce = nowMs <= this.#keepsUntilMs && unused <= max / 2;
-    if (isRefused || isStillScarce) this.#keepsUntilMs = nowMs + perMs;
+    const isKeeping = nowMs <= this.#keepsUntilMs;
+    if (!isKeeping && !isRefused) return;
+    if (!isKeeping) this.#keepsSinceMs = nowMs;
+    // An HTTP 429 or a store's outage looks like a full limit. It shows when the limit has room
+    // again sooner than its steady rate would give.
+    const wasNeverFull = !isRefused && unused > max / 10 && nowMs < this.#keepsSinceMs + perMs / 10;
+    if (wasNeverFull) this.#keepsUntilMs = -Infinity;
+    else if (isRefused || unused <= max / 2) this.#keepsUntilMs = nowMs + perMs;
   }
 
   /**
@@ -77,15 +114,15 @@ export class RateClaim {
    * @param meanCost How much of the limit's `max` an average message takes.
    */
   keptStarts(meanRunMs: number | undefined, busySlots: number, meanCost: number): number {
-    if (this.limit === undefined || meanRunMs === undefined) return 0;
-    if (this.#env.clock.elapsed() > this.#keepsUntilMs) return 0;
+    if (meanRunMs === undefined || this.#env.clock.elapsed() > this.#keepsUntilMs) return 0;
     const { max, perMs } = this.limit;
     const { current, previous } = this.#currentPeaks();
     // The mean knows only the runs that have ended, so it is lowest while long ones fill the slots.
     const youngestRunMs = busySlots > 0 ? this.#env.clock.elapsed() - this.#lastStartAtMs : 0;
     const runMs = Math.max(meanRunMs, youngestRunMs, 1e-3);
-    const usable = Math.round(Math.max(current, previous) * perMs / runMs);
-    return Math.max(0, Math.min(usable, Math.floor(max / meanCost)) - this.#countOwnStarts(0));
+    const usable = Math.round(Math.max(current, previous) * this.#spanMs / runMs);
+    const admitted = Math.ceil(Math.floor(max / meanCost) * (this.#spanMs / perMs));
+    return Math.max(0, Math.min(usable, admitted) - this.#countOwnStarts(0));
   }
 
   /**
@@ -98,9 +135,9 @@ export class RateClaim {
    */
   pauseOtherWorkers(lackingCount: number, waitMs: number, meanRunMs: number): void {
     const { queue, clock, companion } = this.#env;
-    const limit = yieldLimitOf(queue, this.#order);
+    const limit = this.#yieldLimit;
     if (limit === undefined) return;
-    const { max, perMs } = this.limit!;
+    const { max, perMs } = this.limit;
     const nowMs = clock.elapsed();
     // Extending the pause by less is not worth a call, so each pause is that much longer.
     const minGainMs = Math.min(MAX_PAUSE_MS, perMs) / 10;
@@ -116,17 +153,17 @@ export class RateClaim {
       .catch(() => {});
   }
 
-  /** Adds `count` starts, and returns the total of the last period. */
+  /** Adds `count` starts, and returns the total of the last span. */
   #countOwnStarts(count: number): number {
-    const request = { count, max: UNLIMITED, perMs: this.limit!.perMs };
+    const request = { count, max: UNLIMITED, perMs: this.#spanMs };
     return UNLIMITED - this.#ownStarts.take("", request, this.#env.clock.elapsed()).left;
   }
 
   #currentPeaks(): { current: number; readonly previous: number } {
-    const period = Math.floor(this.#env.clock.elapsed() / this.limit!.perMs);
-    if (period !== this.#peaks.period) {
-      const previous = period === this.#peaks.period + 1 ? this.#peaks.current : 0;
-      this.#peaks = { period, current: 0, previous };
+    const span = Math.floor(this.#env.clock.elapsed() / this.#spanMs);
+    if (span !== this.#peaks.span) {
+      const previous = span === this.#peaks.span + 1 ? this.#peaks.current : 0;
+      this.#peaks = { span, current: 0, previous };
     }
     return this.#peaks;
   }

@@ -17,29 +17,26 @@
  * @module
  */
 
-import type { Deadline } from "../../internal/util/deadlines.ts";
 import type { StallReason } from "../api/events.ts";
+import type { RateLimitOptions } from "../api/flow_options.ts";
 import { groupPerKeyOf, type QueueOrder } from "../api/queue_options.ts";
 import type { PermitHolder } from "../delivery/companion_link.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import type { Backlog } from "../flow/backlog.ts";
 import type { Gate } from "../flow/gate.ts";
 import type { Prefetch } from "../flow/prefetch.ts";
+import type { RateLimits } from "../flow/rate_limits.ts";
 import type { Window } from "../flow/window.ts";
 import { BacklogGuess } from "./backlog_guess.ts";
 import { GroupPermits } from "./group_permits.ts";
 import { KeyPermits } from "./key_permits.ts";
-import { RateClaim } from "./rate_claim.ts";
+import { createRateClaims, type RateClaim } from "./rate_claim.ts";
 
 /** How long a worker keeps messages, or an open receive, for which other queues leave no slot. */
 const MAX_HELD_MS = 1_000;
 
 /** While a large cost waits, it keeps them through a period of busy slots, but at most this long. */
 const MAX_LARGE_HELD_MS = 60_000;
-
-/** A queue that must leave starts to others looks this often in a period whether there are more. */
-const LOOKS_PER_PERIOD = 20;
-const MIN_LOOK_INTERVAL_MS = 20;
 
 /** Turns are sums of fractions, so two that should be equal can differ by this much. */
 const TURN_TOLERANCE = 1e-6;
@@ -89,13 +86,14 @@ export class Seat {
   readonly #weight: number | undefined;
   /** Undefined for the last queue of a strict order, whose claims concern no other. */
   readonly #guess: BacklogGuess | undefined;
-  readonly #rateClaim: RateClaim;
+  readonly #rateClaims: readonly RateClaim[];
   #turn = 0;
   /** Since when other queues have left this one no slot. Infinity if they have not. */
   #heldSinceMs = Infinity;
   /** `#startable` and `#available` after the last pass. The worker is woken when they rise. */
   #seenRoom = 0;
-  #lookTimer: Deadline | undefined;
+  /** The claims for which `#lookAgainSoon` has a timer running. */
+  readonly #pendingLooks: Set<RateClaim> = new Set();
 
   constructor(env: DeliveryEnvironment, group: Group, owner: SeatOwner) {
     const { queues, weights } = group.order;
@@ -104,7 +102,7 @@ export class Seat {
     this.#owner = owner;
     this.#rank = queues.indexOf(env.queue);
     this.#weight = weights?.[this.#rank];
-    this.#rateClaim = new RateClaim(env, group.order);
+    this.#rateClaims = createRateClaims(env, group.order);
     const isLast = weights === undefined && this.#rank === queues.length - 1;
     this.#guess = isLast ? undefined : new BacklogGuess(env, () => this.#countBacklog());
     group.seats.push(this);
@@ -166,20 +164,24 @@ export class Seat {
     return !this.#isDrained && this.#owner.mayReceive();
   }
 
-  /** The starts of the group's rate limit that the queue keeps for messages that wait for a key. */
-  get #keptStarts(): number {
+  /** Returns the starts of one rate limit that the queue keeps for messages that wait for a key. */
+  #keptStarts(claim: RateClaim): number {
     const owner = this.#owner;
-    if (this.#rateClaim.limit === undefined || !this.#mayStart) return 0;
+    if (!this.#mayStart) return 0;
     // A key's own rate limit may hold the queue far below what its handlers could do.
     const isThrottled = this.#keyedLimitWaits > 0 && owner.busySlots() === 0;
     // The worker that has the key's permit keeps the starts for it.
     const isStarved = owner.backlog().permits?.isStarved === true;
     if (isThrottled || isStarved || !(this.#mayHaveBacklog || this.#holdsMessages)) return 0;
-    const meanCost = owner.gate.limits?.meanCostOf(this.#rateClaim.limit) ?? 1;
+    const meanCost = owner.gate.limits?.meanCostOf(claim.limit) ?? 1;
     const { meanRunMs } = owner.prefetch();
-    const keptStarts = this.#rateClaim.keptStarts(meanRunMs, owner.busySlots(), meanCost);
+    const keptStarts = claim.keptStarts(meanRunMs, owner.busySlots(), meanCost);
     // A refused message makes way for its key's next, so their number overstates what can start.
-    return Math.max(Number(this.#hasRefusedMessages), Math.min(keptStarts, this.#knownDemand));
+    return Math.max(Number(this.#isRefusedBy(claim)), Math.min(keptStarts, this.#knownDemand));
+  }
+
+  get #mostKeptStarts(): number {
+    return this.#rateClaims.reduce((most, claim) => Math.max(most, this.#keptStarts(claim)), 0);
   }
 
   /** The most messages that the queue is known to have. A trickle has only those in the worker. */
@@ -189,8 +191,10 @@ export class Seat {
     return this.#guess?.isConfirmed || heldUp > limitWaits.size ? Infinity : size;
   }
 
-  get #hasRefusedMessages(): boolean {
-    return this.#owner.backlog().limitWaits.size > this.#keyedLimitWaits;
+  /** Returns true if refused messages are waiting, and the last refusal came from a claim's limit. */
+  #isRefusedBy({ limit }: RateClaim): boolean {
+    const { size, lastRefusal } = this.#owner.backlog().limitWaits;
+    return size > this.#keyedLimitWaits && lastRefusal?.refusal.limit === limit;
   }
 
   get #holdsMessages(): boolean {
@@ -220,9 +224,17 @@ export class Seat {
     return this.#sumAhead((seat) => seat.#claim);
   }
 
-  /** The same for the starts of the group's rate limit. It is never below `#claimsAhead`. */
-  get #startsAhead(): number {
-    return this.#sumAhead((seat) => Math.max(seat.#claim, seat.#keptStarts));
+  /** Returns the same for the starts of one rate limit. It is never below `#claimsAhead`. */
+  #startsAhead(claim: RateClaim): number {
+    const index = this.#rateClaims.indexOf(claim);
+    return this.#sumAhead((seat) =>
+      Math.max(seat.#claim, seat.#keptStarts(seat.#rateClaims[index]!))
+    );
+  }
+
+  /** True if a slot, or a start of any rate limit, must be left for another queue. */
+  get #isAnyAhead(): boolean {
+    return this.#sumAhead((seat) => seat.#claim || seat.#mostKeptStarts) > 0;
   }
 
   #sumAhead(claimOf: (seat: Seat) => number): number {
@@ -242,14 +254,30 @@ export class Seat {
 
   #availableWith(furtherStarts: number): number {
     const { limits } = this.#owner.gate;
-    const unclaimedStarts = limits ? limits.allowance().left - this.#startsAhead : Infinity;
-    return Math.min(this.freeSlots - this.#claimsAhead, unclaimedStarts + furtherStarts);
+    const claimsAhead = this.#claimsAhead;
+    const unclaimedSlots = this.freeSlots - claimsAhead;
+    if (limits === undefined) return unclaimedSlots;
+    let unclaimedStarts = limits.allowance().left - claimsAhead;
+    for (const claim of this.#rateClaims) {
+      unclaimedStarts = Math.min(unclaimedStarts, this.#unclaimedStarts(claim, limits));
+    }
+    return Math.min(unclaimedSlots, unclaimedStarts + furtherStarts);
+  }
+
+  #unclaimedStarts(claim: RateClaim, limits: RateLimits): number {
+    return limits.allowance(claim.limit).left - this.#startsAhead(claim);
+  }
+
+  /** Returns true if a rate limit leaves this queue nothing, after the claims of the other queues. */
+  isLeftNoStarts(limit: RateLimitOptions): boolean {
+    const claim = this.#rateClaims.find((claim) => claim.limit === limit);
+    return claim !== undefined && this.#unclaimedStarts(claim, this.#owner.gate.limits!) <= 0;
   }
 
   /** Like `#available`, but also within the permits of a shared total cap. */
   get #startable(): number {
     // With nothing to leave for others, the backlog applies the rate limits and the cap itself.
-    if (this.#startsAhead === 0) return this.freeSlots;
+    if (!this.#isAnyAhead) return this.freeSlots;
     const claimsAhead = this.#claimsAhead;
     if (claimsAhead === 0) return this.#available;
     const holder = this.#env.flow.shared?.max ? this.#owner.backlog().permits!.holder : undefined;
@@ -261,7 +289,7 @@ export class Seat {
     const ignoresClaims = this.#weight !== undefined || this.#isRecovering;
     if (ignoresClaims) return this.freeSlots;
     // A permit that waits here for a higher queue's kept starts could serve another worker.
-    return this.#startsAhead > 0 ? this.#available : this.freeSlots;
+    return this.#isAnyAhead ? this.#available : this.freeSlots;
   }
 
   /** Returns true if the worker may start its next handler in a free slot. */
@@ -271,20 +299,20 @@ export class Seat {
 
   /** Called just before `messageCount` messages start in one slot. */
   started(messageCount: number): void {
-    this.#rateClaim.started(messageCount, this.#owner.busySlots() + 1);
+    for (const claim of this.#rateClaims) claim.started(messageCount, this.#owner.busySlots() + 1);
     this.#group.startedAtMs = this.#env.clock.elapsed();
     this.#heldSinceMs = Infinity;
     if (this.#weight === undefined) return;
     // A queue that claims no slot saves only as many turns as it keeps starts.
     for (const seat of this.#group.seats) {
       if (seat.#turn >= this.#turn || seat.#claim > 0) continue;
-      seat.#turn = Math.max(seat.#turn, this.#turn - seat.#keptStarts / seat.#weight!);
+      seat.#turn = Math.max(seat.#turn, this.#turn - seat.#mostKeptStarts / seat.#weight!);
     }
     this.#turn += 1 / this.#weight;
   }
 
   get #isIdle(): boolean {
-    return this.#claim === 0 && this.#keptStarts === 0;
+    return this.#claim === 0 && this.#mostKeptStarts === 0;
   }
 
   /** How many more handler calls the worker may receive messages for. */
@@ -325,7 +353,7 @@ export class Seat {
 
   /** True if the queue's own cap leaves a slot, but the other queues do not. */
   get isHeldBack(): boolean {
-    const isBehindClaims = this.#startsAhead > 0 && this.#startable <= 0;
+    const isBehindClaims = this.#isAnyAhead && this.#startable <= 0;
     return this.#owner.ownSlots() > 0 && (this.freeSlots <= 0 || isBehindClaims);
   }
 
@@ -351,7 +379,7 @@ export class Seat {
 
   /** Called after each of the worker's passes. */
   update(): void {
-    this.#updateRateClaim();
+    for (const claim of this.#rateClaims) this.#updateRateClaim(claim);
     this.#updateGuess();
     const { clock } = this.#env;
     if (!this.isHeldBack) this.#heldSinceMs = Infinity;
@@ -375,27 +403,26 @@ export class Seat {
     return !this.#isDrained || owner.backlog().size > 0 || owner.requestedCount() === 0;
   }
 
-  #updateRateClaim(): void {
+  #updateRateClaim(claim: RateClaim): void {
     const { limits } = this.#owner.gate;
-    const { limit } = this.#rateClaim;
-    if (limits === undefined || limit === undefined) return;
-    const { left, waitMs } = limits.allowance();
+    if (limits === undefined) return;
+    const { limit } = claim;
+    const { left, waitMs } = limits.allowance(limit);
     // An unknown wait, as for a store's first answer, is no refusal.
     if (waitMs === Infinity) return;
-    const isRefused = this.#hasRefusedMessages || (left === 0 && this.#claim > 0);
-    this.#rateClaim.observe(isRefused, left * limits.meanCostOf(limit));
-    const lookMs = Math.max(MIN_LOOK_INTERVAL_MS, limit.perMs / LOOKS_PER_PERIOD);
-    if (left > 0 && left <= this.#startsAhead && this.#wantsRoom) this.#lookAgainSoon(lookMs);
+    const isRefused = this.#isRefusedBy(claim) || (left === 0 && this.#claim > 0);
+    claim.observe(isRefused, left * limits.meanCostOf(limit));
+    if (left > 0 && left <= this.#startsAhead(claim) && this.#wantsRoom) this.#lookAgainSoon(claim);
     // A pause cannot be taken back, so a mere guess of a backlog is not enough for one.
     const hasWork = this.#holdsMessages || this.#owner.ownSlots() <= 0;
-    const lackingCount = hasWork ? this.#keptStarts - left : 0;
+    const lackingCount = hasWork ? this.#keptStarts(claim) - left : 0;
     if (lackingCount <= 0) return;
     // An old answer misses the starts that the limit has regained, so get a new one first.
-    if (left > 0 && limits.refresh(lookMs)) return;
+    if (left > 0 && limits.refresh(limit, claim.lookIntervalMs)) return;
     // The limit's wait ends with the first of the lacking starts.
     const laterCount = waitMs > 0 ? lackingCount - 1 : lackingCount;
     const laterCost = laterCount * limits.meanCostOf(limit);
-    this.#rateClaim.pauseOtherWorkers(laterCost, waitMs, this.#expectedRunMs);
+    claim.pauseOtherWorkers(laterCost, waitMs, this.#expectedRunMs);
   }
 
   /** How soon a handler should end and renew the pause. Infinity if the pause must not rely on that. */
@@ -407,10 +434,12 @@ export class Seat {
   }
 
   /** The limit regains starts as time passes, and no event tells of that while it has some left. */
-  #lookAgainSoon(afterMs: number): void {
-    this.#lookTimer ??= this.#env.deadlines.add(afterMs, () => {
-      this.#lookTimer = undefined;
-      this.#owner.gate.limits?.refresh(afterMs);
+  #lookAgainSoon(claim: RateClaim): void {
+    if (this.#pendingLooks.has(claim)) return;
+    this.#pendingLooks.add(claim);
+    this.#env.deadlines.add(claim.lookIntervalMs, () => {
+      this.#pendingLooks.delete(claim);
+      this.#owner.gate.limits?.refresh(claim.limit, claim.lookIntervalMs);
       this.wake();
     });
   }

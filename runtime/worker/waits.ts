@@ -6,10 +6,11 @@
  */
 
 import type { Flow, RateLimitOptions } from "../api/flow_options.ts";
-import { groupNameOf, isYieldLimit } from "../api/queue_options.ts";
-import type { KeyLoad, LineCounts, ReachedLimit, Waits } from "../api/waits.ts";
+import { groupNameOf, isSharedTotal, isYieldLimit } from "../api/queue_options.ts";
+import type { KeyLoad, LineCounts, QueueShare, ReachedLimit, Waits } from "../api/waits.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { counterNameOf } from "../flow/counters.ts";
+import type { RateLimits } from "../flow/rate_limits.ts";
 import type { WorkerParts } from "./worker_parts.ts";
 
 const MAX_LISTED_KEYS = 5;
@@ -31,6 +32,7 @@ export function describeWaits(
   const listedInLine = keys.reduce((sum, { inLine = 0 }) => sum + inLine, 0);
   const allInLine = lineCounts.values().reduce((sum, count) => sum + count, 0);
   const rateLimits = reachedLimits(parts);
+  const share = rateLimits.some(({ hasKey }) => !hasKey) && shareOf(parts);
   const behind = queuesAhead(parts);
   const fullCap = backlog.permits?.isTotalFull && backlog.permits.counts.waiting > 0 &&
     env.flow.shared?.max;
@@ -40,6 +42,7 @@ export function describeWaits(
     ...(keyBacklog && { keyBacklog }),
     ...(fullCap && { fullCap }),
     ...(rateLimits.length > 0 && { rateLimits }),
+    ...(share && { share }),
     ...(behind.length > 0 && { behind }),
   };
   return Object.keys(waits).length > 0 ? { held: backlog.size, ...waits } : undefined;
@@ -92,32 +95,46 @@ function mayExplainWait({ running, waiting, inLine = 0, cap, isShared }: KeyLoad
   return waiting + inLine > 0 || (isShared ? running > 0 : cap > 1 && running >= cap);
 }
 
-function reachedLimits({ env, manager, gate: { limits } }: WorkerParts): ReachedLimit[] {
+function reachedLimits({ env, manager, gate: { limits }, seat }: WorkerParts): ReachedLimit[] {
   if (limits === undefined) return [];
   const { lastRefusal, size: waitingCount } = manager.backlog.limitWaits;
   const nowMs = env.clock.elapsed();
-  const usedUp: RateLimitOptions[] = [];
+  let usedUp: readonly RateLimitOptions[] = [];
   if (lastRefusal && (waitingCount > 0 || nowMs < lastRefusal.untilMs)) {
     const { refusal: { limit, name, cost }, atMs } = lastRefusal;
     const key = limit.key && nowMs - atMs < REFUSED_KEY_MS
       ? name.slice(`${counterNameOf(limit, env.queue)}/`.length)
       : undefined;
     if (!isYieldLimit(limit)) return [{ ...describeLimit(limit, env.flow), cost, key }];
-    usedUp.push(limit);
-  } else if (manager.load().obstacle === "rateLimit") {
+    usedUp = [limit];
+  } else if (limits.failure) return [];
+  else if (manager.load().obstacle === "rateLimit") {
     // While a keyless limit is full, the worker receives nothing, so there is no refusal to read.
-    limits.allowance((limit) => usedUp.push(limit));
+    usedUp = limits.options.filter((limit) => isUsedUp(limit, limits));
+  } else if (seat?.obstacle().reason === "priority") {
+    usedUp = limits.options.filter((limit) => seat.isLeftNoStarts(limit));
   }
   const ownLimits = usedUp.filter((limit) => !isYieldLimit(limit));
   // A queue that yields to another in `priority` cannot tell which shared limit that queue waits
   // for, so it reports all those without a key.
-  const onlyYields = ownLimits.length === 0 && (usedUp.length > 0 || limits.waitsForShare);
-  return (onlyYields ? limits.options.filter(isSharedByAllKeys) : ownLimits)
+  const onlyYields = ownLimits.length === 0 && usedUp.length > 0;
+  return (onlyYields ? limits.options.filter(isSharedTotal) : ownLimits)
     .map((limit) => describeLimit(limit, env.flow));
 }
 
-function isSharedByAllKeys(limit: RateLimitOptions): boolean {
-  return !limit.key && Boolean(limit.shared || limit.store) && !isYieldLimit(limit);
+function isUsedUp(limit: RateLimitOptions, limits: RateLimits): boolean {
+  const { left, waitMs } = limits.allowance(limit);
+  // A store that has yet to answer gives no start either, but with an unknown wait.
+  const isUnknown = waitMs === Infinity && Boolean(limit.shared || limit.store);
+  return !limit.key && left <= 0 && !isUnknown;
+}
+
+function shareOf({ env: { flow: { weights }, queue } }: WorkerParts): QueueShare | undefined {
+  return weights && {
+    others: [...weights.keys()].filter((other) => other !== queue),
+    weight: weights.get(queue)!,
+    totalWeight: weights.values().reduce((sum, weight) => sum + weight),
+  };
 }
 
 function describeLimit(

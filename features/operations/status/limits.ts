@@ -30,6 +30,7 @@ export function detectLimit({ counts, work }: Facts, state: QueueState): QueueSt
     hasWaiting && describeKeyCaps(live),
     hasWaiting && describeFullCap(live),
     waitsForRate && describeRateLimits(limits),
+    waitsForRate && describeShare(live),
     hasWaiting && describePriority(live),
   ].filter(Boolean);
   if (sentences.length === 0) return undefined;
@@ -109,13 +110,23 @@ function formatRate(limit: ReachedLimit): string {
   return name === undefined ? rate : `'${name}' ${rate}`;
 }
 
+function describeShare(live: readonly FoundWorker[]): string | undefined {
+  const share = live.find(({ waits }) => waits?.share)?.waits?.share;
+  if (share === undefined) return undefined;
+  return `This queue shares the limit with ${formatQueues(share.others)}, and gets ` +
+    `${share.weight} of ${share.totalWeight} starts while all have a backlog.`;
+}
+
 function describePriority(live: readonly FoundWorker[]): string | undefined {
   const heldBack = live.filter(({ waits }) => waits?.behind);
   if (heldBack.length === 0) return undefined;
   const ahead = new Set(heldBack.flatMap(({ waits }) => waits!.behind!));
-  const names = formatNames([...ahead].map((queue) => ({ name: `'${queue}'` })));
   return `In ${heldBack.length} of ${pluralize(live.length, "worker")}, this queue shares its ` +
-    `handler slots with ${names}, whose messages take them first ('priority').`;
+    `handler slots with ${formatQueues([...ahead])}, whose messages take them first ('priority').`;
+}
+
+function formatQueues(queues: readonly string[]): string {
+  return formatNames(queues.map((queue) => ({ name: `'${queue}'` })));
 }
 
 function scopeOf({ isShared }: { readonly isShared: boolean }): string {

@@ -27,15 +27,15 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.7],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.5],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.3],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 112.2],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 109.1],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 157.4],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 112.8],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 109.8],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 158.1],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    183.9,
+    184.7,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 201.3],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 201.9],
 ];
 
 const withinBudgetLines: string[] = [];

@@ -5,6 +5,7 @@
  * - `--seeds 10000` runs that many histories, starting at the seed `--from`.
  * - `--seed 1234` replays one history, and `--trace` prints every step.
  * - `--failures 50` stops after that many failed histories, instead of after the first.
+ * - `--against main` compares the traces with those of a commit: see `compare_traces.ts`.
  * - `--flow` adds pauses, circuit breakers, rate limits, keys and batches to the workers.
  * - `--features` combines the features that affect a delivery: jobs, claims, limits and failing
  *   stores. Unless `--from` is given, a fifth of these histories have a fair queue, a tenth have
@@ -51,6 +52,12 @@ const mixesSeedRanges = kind === "features" && !isSingleSeed && !options.has("--
 const seeds = mixesSeedRanges
   ? mixedSeeds().take(seedCount)
   : Array.from({ length: seedCount }, (_, index) => firstSeed + index);
+const otherCommit = options.get("--against");
+if (otherCommit !== undefined) {
+  // Mutation tests run this file in a copy that has no other tools.
+  const { compareTraces } = await import("./compare_traces.ts");
+  Deno.exit(await compareTraces(otherCommit, kind, [...seeds]) === 0 ? 0 : 1);
+}
 const startedAtMs = performance.now();
 let failureCount = 0;
 let stepCount = 0;

@@ -15,7 +15,7 @@ import type { Placement } from "../delivery/active_delivery.ts";
 import { type Examination, type ExaminationRules, examine, UNREAD } from "../delivery/examine.ts";
 import { keyOfDelivery } from "../api/keys.ts";
 import type { KeyWatch } from "./key_watch.ts";
-import { computeCost } from "./message_cost.ts";
+import { computeCost } from "../limits/message_cost.ts";
 import type { Flow, KeyedMessage } from "../api/flow_options.ts";
 
 export interface ArrivalExamination {

@@ -16,7 +16,7 @@ import { isYieldLimit } from "../api/queue_options.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import type { Backlog } from "./backlog.ts";
 import type { Gate } from "./gate.ts";
-import type { RateLimits } from "./rate_limits.ts";
+import type { RateLimits } from "../limits/rate_limits.ts";
 
 /** What takes less than this part of a limit's period needs no head start. */
 const TOLERATED_FRACTION = 0.04;

@@ -28,9 +28,9 @@ import type { Deadline } from "../../internal/util/deadlines.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { choicesOf } from "../delivery/choices.ts";
-import { LARGE_FRACTION } from "./cost_turns.ts";
-import { CostWaits } from "./cost_waits.ts";
-import type { Refusal } from "./counters.ts";
+import { LARGE_FRACTION } from "../limits/cost_turns.ts";
+import { CostWaits } from "../limits/cost_waits.ts";
+import type { Refusal } from "../limits/counters.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /** Maximum number of names whose `ReturnSchedule` is remembered. The oldest are forgotten. */

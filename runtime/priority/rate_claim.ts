@@ -10,7 +10,7 @@
  *
  * One worker may hold all messages of the higher queue. So under a shared limit, the queue also
  * pauses its _yield limit_, which holds back the lower queues of all workers. With weights, the pause
- * confines the other queues to their shares instead (`flow/quota_shares.ts`).
+ * confines the other queues to their shares instead (`limits/quota_shares.ts`).
  *
  * @module
  */
@@ -20,8 +20,8 @@ import type { RateLimitOptions } from "../api/flow_options.ts";
 import { isSharedTotal, type QueueOrder, yieldLimitOf } from "../api/queue_options.ts";
 import { rateLimitStoreOf } from "../delivery/companion_link.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
-import { counterNameOf } from "../flow/counters.ts";
-import { SlidingWindows } from "../flow/sliding_window.ts";
+import { counterNameOf } from "../limits/counters.ts";
+import { SlidingWindows } from "../limits/sliding_window.ts";
 
 /** The longest pause of a yield limit, which bounds how long it outlasts the queue's messages. */
 const MAX_PAUSE_MS = 2_000;

@@ -25,7 +25,7 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import type { Backlog } from "../flow/backlog.ts";
 import type { Gate } from "../flow/gate.ts";
 import type { Prefetch } from "../flow/prefetch.ts";
-import type { RateLimits } from "../flow/rate_limits.ts";
+import type { RateLimits } from "../limits/rate_limits.ts";
 import type { Window } from "../flow/window.ts";
 import { BacklogGuess } from "./backlog_guess.ts";
 import { GroupPermits } from "./group_permits.ts";

@@ -9,8 +9,8 @@ import type { Flow, RateLimitOptions } from "../api/flow_options.ts";
 import { groupNameOf, isSharedTotal, isYieldLimit } from "../api/queue_options.ts";
 import type { KeyLoad, LineCounts, QueueShare, ReachedLimit, Waits } from "../api/waits.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
-import { counterNameOf } from "../flow/counters.ts";
-import type { RateLimits } from "../flow/rate_limits.ts";
+import { counterNameOf } from "../limits/counters.ts";
+import type { RateLimits } from "../limits/rate_limits.ts";
 import type { WorkerParts } from "./worker_parts.ts";
 
 const MAX_LISTED_KEYS = 5;

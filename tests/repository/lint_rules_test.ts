@@ -77,6 +77,7 @@ const VIOLATIONS = [
     source: `import { x } from "../delivery/decide.ts";`,
   },
   { rule: "layers", path: "runtime/flow/a.ts", source: `import { x } from "../worker/worker.ts";` },
+  { rule: "layers", path: "runtime/limits/a.ts", source: `import { x } from "../flow/gate.ts";` },
   { rule: "layers", path: "runtime/worker/a.ts", source: `import { x } from "../babel_queue.ts";` },
   {
     rule: "layers",

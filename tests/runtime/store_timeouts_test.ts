@@ -75,7 +75,7 @@ function startStoreCall(kind: string) {
 const STORES = [
   // `CALL_TIMEOUT_MS` plus `ABORT_GRACE_MS`, in `features/companion/store/store_calls.ts`.
   { kind: "companion", timeoutMs: 6_000 },
-  // `STORE_TIMEOUT_MS` in `runtime/flow/shared_limit.ts`.
+  // `STORE_TIMEOUT_MS` in `runtime/limits/shared_limit.ts`.
   { kind: "rate limit", timeoutMs: 5_000 },
   // The default of the option `storeTimeoutMs`.
   { kind: "idempotency", timeoutMs: 10_000 },

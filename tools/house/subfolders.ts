@@ -18,6 +18,7 @@ const ROWS_BY_FOLDER: Readonly<Record<string, readonly (readonly string[])[]>> =
     ["delivery"],
     ["publish"],
     ["settle"],
+    ["limits"],
     ["flow"],
     ["priority"],
     ["worker"],

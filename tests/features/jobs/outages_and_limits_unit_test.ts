@@ -17,7 +17,7 @@ import { sqliteExecutor } from "@bq/core/sql";
 import { DatabaseSync } from "node:sqlite";
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
-import { SlidingWindows } from "../../../runtime/flow/sliding_window.ts";
+import { SlidingWindows } from "../../../runtime/limits/sliding_window.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type Fixture, JOB, rejectAsStoreDown, withJobs } from "./fixture.ts";
 

@@ -15,7 +15,7 @@ import { BabelQueue, type BabelQueueOptions, memory } from "@bq/core";
 import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 import { fakeClock } from "@bq/core/testing";
 import assert from "node:assert/strict";
-import { SlidingWindows } from "../../../runtime/flow/sliding_window.ts";
+import { SlidingWindows } from "../../../runtime/limits/sliding_window.ts";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { maxCountWithin } from "./fixture.ts";

@@ -18,7 +18,7 @@ import type { BabelQueueOptions } from "@bq/core";
 import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 import type { RateLimitStore } from "@bq/core/rate-limit";
 import assert from "node:assert/strict";
-import { SlidingWindows } from "../../../runtime/flow/sliding_window.ts";
+import { SlidingWindows } from "../../../runtime/limits/sliding_window.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { envelope, META, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";

@@ -1,5 +1,5 @@
 /**
- * Tests the options `rateLimit` (`runtime/flow/rate_limits.ts`) and `concurrency.perKey`
+ * Tests the options `rateLimit` (`runtime/limits/rate_limits.ts`) and `concurrency.perKey`
  * (`runtime/flow/backlog.ts`), and the validation of flow options (`runtime/api/flow_options.ts`).
  *
  * `put("aab")` publishes one message per letter, with that letter as its `data.tenant`. Messages

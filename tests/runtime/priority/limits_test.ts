@@ -1,6 +1,6 @@
 /**
  * Tests `priority` together with caps and rate limits (`runtime/priority/key_permits.ts`,
- * `rate_claim.ts` and `runtime/flow/key_claims.ts`).
+ * `rate_claim.ts` and `runtime/limits/key_claims.ts`).
  *
  * @module
  * @level unit

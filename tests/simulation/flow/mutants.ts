@@ -106,7 +106,7 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
   },
   {
     name: "starts what the store has not granted",
-    file: "runtime/flow/look_then_take.ts",
+    file: "runtime/limits/look_then_take.ts",
     symbol: "takeFrom",
     text: `let room = account.taken`,
     instead: `let room = account.taken + 1`,

@@ -1,5 +1,5 @@
 /**
- * Tests `SlidingWindows` (`runtime/flow/sliding_window.ts`) beyond its two size thresholds.
+ * Tests `SlidingWindows` (`runtime/limits/sliding_window.ts`) beyond its two size thresholds.
  *
  * A _start_ counts against its limit for `perMs`. With over 1,000 keys, idle windows are removed.
  * With a `max` over 1,000, start times are rounded up to a thousandth of `perMs`.
@@ -9,7 +9,7 @@
  */
 
 import assert from "node:assert/strict";
-import { SlidingWindows } from "../../../runtime/flow/sliding_window.ts";
+import { SlidingWindows } from "../../../runtime/limits/sliding_window.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const ONE_PER_SECOND = { count: 1, max: 1, perMs: 1_000 };

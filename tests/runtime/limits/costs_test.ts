@@ -1,5 +1,5 @@
 /**
- * Tests the rules of `rateLimit.cost` (`runtime/flow/message_cost.ts` and `runtime/flow/cost_*.ts`).
+ * Tests the rules of `rateLimit.cost` (`runtime/limits/message_cost.ts` and `runtime/limits/cost_*.ts`).
  *
  * A message's cost is its `data.tokens`, and a limit allows 10,000 tokens unless a test says
  * otherwise. A message that has waited past the time at which it should have fitted takes the

@@ -1,6 +1,6 @@
 /**
  * Tests that a queue's shared rate limits do not waste each other's starts
- * (`runtime/flow/look_then_take.ts`), nor those that a capped key cannot use (`limit_waits.ts`).
+ * (`runtime/limits/look_then_take.ts`), nor those that a capped key cannot use (`limit_waits.ts`).
  *
  * @module
  * @level unit
@@ -11,7 +11,7 @@ import type { RateLimitOptions, RateLimitStore } from "@bq/core/types";
 import { key, URN, withFleet } from "../../features/companion/fleet_fixture.ts";
 import { advanceUntilSettled } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { numbersBelow } from "./latency_transport.ts";
+import { numbersBelow } from "../flow/latency_transport.ts";
 
 const HOUR_MS = 3_600_000;
 const PER_SECOND = { name: "second", max: 10, perMs: 1_000 };

@@ -1,5 +1,5 @@
 /**
- * Tests pausing a single rate limit key (`runtime/flow/key_pauses.ts`), and the warning about a
+ * Tests pausing a single rate limit key (`runtime/limits/key_pauses.ts`), and the warning about a
  * key function that finds no key (`runtime/flow/key_watch.ts`).
  *
  * A handler _pauses a key_ by throwing a `RateLimitError` with `keyOnly`. Messages are numbered

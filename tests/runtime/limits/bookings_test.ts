@@ -1,5 +1,5 @@
 /**
- * Tests how a worker asks its shared rate limits (`runtime/flow/bookings.ts`), and how weights divide
+ * Tests how a worker asks its shared rate limits (`runtime/limits/bookings.ts`), and how weights divide
  * their quota among several workers (`quota_shares.ts`). A _built-in_ store decides on all limits in
  * one call of `book`. A _custom_ store has only `take` and `pause`.
  *

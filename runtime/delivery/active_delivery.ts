@@ -36,6 +36,7 @@
  */
 
 import type { KeyCheck } from "../../internal/util/clear_keys.ts";
+import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
 import type { Outcome } from "./decision.ts";
 import type { EventSubject } from "../api/events.ts";
@@ -81,6 +82,12 @@ export interface Placement {
 export interface FinalFailure {
   readonly outcome: Extract<Outcome, { kind: "failed" | "neverSettled" }>;
   readonly route: HandlerRoute;
+}
+
+/** What a delivery needs from its worker's environment. */
+interface DeliveryHost {
+  readonly tally: Tally;
+  readonly deadlines: Deadlines;
 }
 
 const EMPTY_PLACEMENT: Placement = {};
@@ -140,17 +147,18 @@ export class ActiveDelivery {
   keptAttempts = 0;
 
   #state: ActiveDeliveryState = "arrived";
-  /** The worker's totals of waiting deliveries and their bytes, which `moveTo` keeps current. */
-  readonly #tally: Tally;
+  /** Ends the current wait, if that began with `waitUntil`. */
+  #waitTimer: Deadline | undefined;
+  readonly #worker: DeliveryHost;
 
   constructor(
     delivery: Delivery,
     subscription: Subscription,
     arrival: number,
     arrivedAtMs: number,
-    tally: Tally,
+    worker: DeliveryHost,
   ) {
-    this.#tally = tally;
+    this.#worker = worker;
     this.delivery = delivery;
     this.subscription = subscription;
     this.arrival = arrival;
@@ -163,16 +171,28 @@ export class ActiveDelivery {
 
   /** Changes the state. Only the simulation tests check the transition against the table above. */
   moveTo(state: ActiveDeliveryState): void {
+    if (this.#waitTimer) {
+      this.#worker.deadlines.remove(this.#waitTimer);
+      this.#waitTimer = undefined;
+    }
     this.#adjustTally(-1);
     this.#state = state;
     this.#adjustTally(1);
+  }
+
+  /** Begins a wait that calls `onDue` at `atMs`, by `Clock.elapsed`. Any move cancels that call. */
+  waitUntil(state: WaitState, atMs: number, onDue: () => void): void {
+    this.moveTo(state);
+    this.#waitTimer = this.#worker.deadlines.at(atMs, onDue);
   }
 
   /** Adds the delivery to the totals of its current wait, if any, or subtracts it from them. */
   #adjustTally(sign: 1 | -1): void {
     const { wait } = this;
     if (wait === undefined) return;
-    const totals = this.#tally[wait.takes];
+    const { tally } = this.#worker;
+    tally.inState[this.#state as WaitState] += sign;
+    const totals = tally[wait.takes];
     totals.count += sign;
     totals.bytes += sign * this.delivery.body.length;
   }

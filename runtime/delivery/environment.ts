@@ -52,10 +52,18 @@ export interface DeliveryEnvironment extends ClientEnvironment, WorkerOptions {
   /** How the worker behaves for its caller: `run`, `consume`, or a sender that pushes messages. */
   readonly mode: Mode;
   readonly deadlines: Deadlines;
-  /** The number and size of the waiting deliveries. */
+  /** The number and size of the waiting deliveries, and the busy slots. */
   readonly tally: Tally;
   /** Runs work in the worker's async context, instead of the current message's. */
   readonly inWorkerContext: KeptContext;
   /** Schedules the worker to settle, start and receive messages at the end of this tick. */
   wake(): void;
+}
+
+/**
+ * Counts the handler slots that the queue's own `concurrency` leaves. A delivery keeps its slot while
+ * it waits for a dependency.
+ */
+export function ownSlots({ flow, tally }: Pick<DeliveryEnvironment, "flow" | "tally">): number {
+  return flow.concurrency - tally.busySlots - tally.withSlot.count;
 }

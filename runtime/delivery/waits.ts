@@ -142,12 +142,21 @@ function row(
   return { keeper, takes, requeue, chargePoint, countsAs, stall };
 }
 
-/** The count and body bytes of a worker's deliveries per `Room`. See `ActiveDelivery.moveTo`. */
-export type Tally = Readonly<Record<Room, { count: number; bytes: number }>>;
+/** The count and the body bytes of the deliveries that wait in each `Room`. */
+type RoomTotals = Readonly<Record<Room, { count: number; bytes: number }>>;
+
+/** A worker's running totals. `ActiveDelivery.moveTo` updates all but `busySlots`. */
+export interface Tally extends RoomTotals {
+  /** The number of deliveries in each waiting state. */
+  readonly inState: Record<WaitState, number>;
+  /** The handler slots in use, which `HandlerSlots` counts. The deliveries of a batch share one. */
+  busySlots: number;
+}
 
 export function emptyTally(): Tally {
-  const entries = Object.values(WAITS).map((wait) => [wait!.takes, { count: 0, bytes: 0 }]);
-  return Object.fromEntries(entries);
+  const rooms = Object.values(WAITS).map((wait) => [wait!.takes, { count: 0, bytes: 0 }]);
+  const inState = Object.fromEntries(Object.keys(WAITS).map((state) => [state, 0]));
+  return { ...Object.fromEntries(rooms), inState, busySlots: 0 };
 }
 
 /**

@@ -26,6 +26,7 @@ import type { CapKey, CompanionLink, PermitHolder } from "../delivery/companion_
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import { MAX_DEPENDENCY_WAIT_MS } from "../delivery/mode.ts";
 import { Permit, RunPermits } from "../delivery/permit.ts";
+import type { Gate } from "./gate.ts";
 import type { LimitWaits } from "./limit_waits.ts";
 
 /** How long a silent worker keeps its permits if its deliveries have no lease. */
@@ -47,13 +48,8 @@ const LEAD_FACTOR = 1.5;
 export interface PermitWaitsOwner {
   /** The free slots, apart from those that other queues claim. */
   unclaimedSlots(): number;
-  busySlots(): number;
   /** False while the gate is closed, or the deliveries that wait are about to be requeued. */
   mayStart(): boolean;
-  /** How long the worker needs no permit, because it has used up a rate limit of its own. */
-  spentMs(): number;
-  /** How long the rate limits would hold back a message like this one. See `RateLimits.knownWaitMs`. */
-  limitWaitMs(active: ActiveDelivery, countsKeys: boolean): number;
   /** The number of messages that the worker receives before a slot is free. */
   prefetchCount(): number;
   /** Called when the worker has had neither a permit nor a running handler for a long time. */
@@ -91,6 +87,7 @@ export class PermitWaits {
   readonly #caps: SharedCaps;
   /** True if `perKey` counts in all queues of `priority`, so that it needs permits too. */
   readonly #hasGroupKeyCap: boolean;
+  readonly #gate: Gate;
   readonly #owner: PermitWaitsOwner;
   readonly #backlog: PermitBacklog;
   readonly #waiting: Set<ActiveDelivery> = new Set();
@@ -100,10 +97,16 @@ export class PermitWaits {
   /** The longest lease with which a delivery has arrived. */
   #leaseMs = 0;
 
-  constructor(env: DeliveryEnvironment, owner: PermitWaitsOwner, backlog: PermitBacklog) {
+  constructor(
+    env: DeliveryEnvironment,
+    gate: Gate,
+    owner: PermitWaitsOwner,
+    backlog: PermitBacklog,
+  ) {
     this.#env = env;
     this.#caps = env.flow.shared ?? {};
     this.#hasGroupKeyCap = groupPerKeyOf(env) !== undefined;
+    this.#gate = gate;
     this.#owner = owner;
     this.#backlog = backlog;
   }
@@ -115,20 +118,25 @@ export class PermitWaits {
 
   /** True if other workers hold every permit of the total cap. */
   get isShutOut(): boolean {
-    return this.isTotalFull && this.#owner.busySlots() === 0;
+    return this.isTotalFull && this.#env.tally.busySlots === 0;
   }
 
   /** The counts for `health()`. */
   get counts(): { readonly running: number; readonly waiting: number } {
     const readyCount = this.#env.tally.ready.count - this.#backlog.gatheredCount();
     const waitingForTotal = this.#lacksTotal ? readyCount : 0;
-    return { running: this.#owner.busySlots(), waiting: this.#waiting.size + waitingForTotal };
+    return { running: this.#env.tally.busySlots, waiting: this.#waiting.size + waitingForTotal };
   }
 
   /** True if deliveries wait only because other queues of `priority` are running their keys. */
   get #awaitsOtherQueues(): boolean {
     return this.#caps.perKey === undefined && this.#waiting.size > 0 && !this.isTotalFull &&
       this.#hasGroupKeyCap;
+  }
+
+  /** How long the worker needs no permit, because it has used up a rate limit of its own. */
+  get #spentMs(): number {
+    return this.#gate.limits?.exhaustedLocallyMs ?? 0;
   }
 
   get #lacksTotal(): boolean {
@@ -156,12 +164,12 @@ export class PermitWaits {
 
   /** True if deliveries wait for permits, and no handler runs. */
   get #isOnlyWaiting(): boolean {
-    return this.counts.waiting > 0 && this.#owner.busySlots() === 0;
+    return this.counts.waiting > 0 && this.#env.tally.busySlots === 0;
   }
 
   /** True if a message, here or in another worker, waits for one of this worker's handlers. */
   get holdsUpOthers(): boolean {
-    return this.#owner.busySlots() > 0 && this.holder?.holdsUpOthers === true;
+    return this.#env.tally.busySlots > 0 && this.holder?.holdsUpOthers === true;
   }
 
   /** The reason to report if nothing starts. */
@@ -224,7 +232,7 @@ export class PermitWaits {
     if (holder === undefined) return;
     const mayStart = this.#owner.mayStart();
     const { leadMs = 0 } = this;
-    const isSpent = this.#owner.spentMs() > leadMs;
+    const isSpent = this.#spentMs > leadMs;
     // A spent worker asks for no total permit, so a key's permit would be of no use to a delivery.
     const mayAdmit = mayStart && !(isSpent && this.#caps.max !== undefined);
     for (const active of this.#admitted) {
@@ -262,7 +270,7 @@ export class PermitWaits {
     }
     const totalCount = Math.min(room, due.length + this.expectedCount);
     if (this.#caps.max !== undefined && totalCount > 0) addTo(demand, null, totalCount);
-    const spentMs = this.#owner.spentMs();
+    const spentMs = this.#spentMs;
     const waitMs = spentMs > leadMs ? spentMs : nextAtMs - nowMs;
     deadlines.remove(this.#leadTimer);
     this.#leadTimer = deadlines.add(waitMs - leadMs, wake);
@@ -361,7 +369,7 @@ export class PermitWaits {
       // The total permit can serve another key, so the limits with a key do not keep it idle.
       const countsKeys = key !== null;
       const maxIdleMs = HANDOVER_MS + (this.leadMs ?? 0);
-      giveBack(() => this.#owner.limitWaitMs(active, countsKeys) > maxIdleMs);
+      giveBack(() => (this.#gate.limits?.knownWaitMs(active, countsKeys) ?? 0) > maxIdleMs);
       this.#env.wake();
     });
   }

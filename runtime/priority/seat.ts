@@ -21,7 +21,7 @@ import type { StallReason } from "../api/events.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
 import { groupPerKeyOf, type QueueOrder } from "../api/queue_options.ts";
 import type { PermitHolder } from "../delivery/companion_link.ts";
-import type { DeliveryEnvironment } from "../delivery/environment.ts";
+import { type DeliveryEnvironment, ownSlots } from "../delivery/environment.ts";
 import type { Backlog } from "../flow/backlog.ts";
 import type { Gate } from "../flow/gate.ts";
 import type { Prefetch } from "../flow/prefetch.ts";
@@ -61,9 +61,6 @@ export interface SeatOwner {
   /** These are created after the seat. */
   backlog(): Backlog;
   window(): Window;
-  busySlots(): number;
-  /** The slots that the queue's own cap leaves. */
-  ownSlots(): number;
   prefetch(): Pick<Prefetch, "count" | "meanRunMs">;
   /** See `HeadStart.room`. */
   headStart(): number;
@@ -139,7 +136,7 @@ export class Seat {
   get freeSlots(): number {
     let free = this.#group.order.flow.concurrency;
     for (const seat of this.#group.seats) {
-      free -= seat.#owner.busySlots();
+      free -= seat.#env.tally.busySlots;
       if (seat !== this) free -= seat.#owner.backlog().slotsAwaitingLimit;
     }
     return free;
@@ -148,10 +145,10 @@ export class Seat {
   /** The number of slots that this queue could use now. */
   get #claim(): number {
     const owner = this.#owner;
-    const ownSlots = owner.ownSlots();
-    if (ownSlots <= 0 || !this.#mayStart) return 0;
+    const slots = ownSlots(this.#env);
+    if (slots <= 0 || !this.#mayStart) return 0;
     const { readyRuns } = owner.backlog();
-    return Math.min(ownSlots, readyRuns + (this.#mayHaveBacklog ? owner.window().slotsToFill : 0));
+    return Math.min(slots, readyRuns + (this.#mayHaveBacklog ? owner.window().slotsToFill : 0));
   }
 
   /** False while the queue is paused, or has used up its share of a shared quota. */
@@ -169,13 +166,13 @@ export class Seat {
     const owner = this.#owner;
     if (!this.#mayStart) return 0;
     // A key's own rate limit may hold the queue far below what its handlers could do.
-    const isThrottled = this.#keyedLimitWaits > 0 && owner.busySlots() === 0;
+    const isThrottled = this.#keyedLimitWaits > 0 && this.#env.tally.busySlots === 0;
     // The worker that has the key's permit keeps the starts for it.
     const isStarved = owner.backlog().permits?.isStarved === true;
     if (isThrottled || isStarved || !(this.#mayHaveBacklog || this.#holdsMessages)) return 0;
     const meanCost = owner.gate.limits?.meanCostOf(claim.limit) ?? 1;
     const { meanRunMs } = owner.prefetch();
-    const keptStarts = claim.keptStarts(meanRunMs, owner.busySlots(), meanCost);
+    const keptStarts = claim.keptStarts(meanRunMs, this.#env.tally.busySlots, meanCost);
     // A refused message makes way for its key's next, so their number overstates what can start.
     return Math.max(Number(this.#isRefusedBy(claim)), Math.min(keptStarts, this.#knownDemand));
   }
@@ -210,7 +207,7 @@ export class Seat {
   /** True if the next message to start ignores the order. */
   get #isRecovering(): boolean {
     const backlog = this.#owner.backlog();
-    if (backlog.readyRuns === 0 || this.#owner.ownSlots() <= 0 || !this.#owner.gate.mayStart) {
+    if (backlog.readyRuns === 0 || ownSlots(this.#env) <= 0 || !this.#owner.gate.mayStart) {
       return false;
     }
     // On SQS and Service Bus, a requeue would use up a delivery, so a held message runs next.
@@ -299,7 +296,9 @@ export class Seat {
 
   /** Called just before `messageCount` messages start in one slot. */
   started(messageCount: number): void {
-    for (const claim of this.#rateClaims) claim.started(messageCount, this.#owner.busySlots() + 1);
+    for (const claim of this.#rateClaims) {
+      claim.started(messageCount, this.#env.tally.busySlots + 1);
+    }
     this.#group.startedAtMs = this.#env.clock.elapsed();
     this.#heldSinceMs = Infinity;
     if (this.#weight === undefined) return;
@@ -331,7 +330,7 @@ export class Seat {
     if (this.#weight !== undefined) return false;
     return this.#available <= 0 && this.#group.seats.some((seat) => {
       if (seat.#rank >= this.#rank || seat.#isDrained) return false;
-      return seat.#claim > 0 || seat.#owner.busySlots() >= this.#group.order.flow.concurrency;
+      return seat.#claim > 0 || seat.#env.tally.busySlots >= this.#group.order.flow.concurrency;
     });
   }
 
@@ -354,7 +353,7 @@ export class Seat {
   /** True if the queue's own cap leaves a slot, but the other queues do not. */
   get isHeldBack(): boolean {
     const isBehindClaims = this.#isAnyAhead && this.#startable <= 0;
-    return this.#owner.ownSlots() > 0 && (this.freeSlots <= 0 || isBehindClaims);
+    return ownSlots(this.#env) > 0 && (this.freeSlots <= 0 || isBehindClaims);
   }
 
   /** True if every slot has been busy for a period of the rate limits, or `MAX_LARGE_HELD_MS`. */
@@ -414,7 +413,7 @@ export class Seat {
     claim.observe(isRefused, left * limits.meanCostOf(limit));
     if (left > 0 && left <= this.#startsAhead(claim) && this.#wantsRoom) this.#lookAgainSoon(claim);
     // A pause cannot be taken back, so a mere guess of a backlog is not enough for one.
-    const hasWork = this.#holdsMessages || this.#owner.ownSlots() <= 0;
+    const hasWork = this.#holdsMessages || ownSlots(this.#env) <= 0;
     const lackingCount = hasWork ? this.#keptStarts(claim) - left : 0;
     if (lackingCount <= 0) return;
     // An old answer misses the starts that the limit has regained, so get a new one first.

@@ -3,7 +3,7 @@
  * acknowledgement, a retry or a dead letter.
  *
  * 1. `schedule` takes the decision. Where the broker cannot delay a retry, the delivery first waits
- *    in the worker: a _local delay_. Where it cannot retry at all, `InPlaceRetries` takes over.
+ *    in the worker: a _local delay_. Where it cannot retry at all, the next attempt runs _in place_.
  * 2. The settlement is queued until the worker calls `send`, which passes it to the transport.
  * 3. Each answer arrives at `settleAnswered` or `settleFailed`.
  *
@@ -29,7 +29,6 @@
 import { asError, codeOf } from "../../core/thrown.ts";
 import { refusalOf } from "../../transports/kit/refusal_kinds.ts";
 import { isFullError, isTooLargeError } from "../../transports/kit/rules.ts";
-import type { Deadline } from "../../internal/util/deadlines.ts";
 import { callAsPromise } from "../../internal/util/timeouts.ts";
 import type { Settlement, SettleResult } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
@@ -43,7 +42,6 @@ import {
   type QueueFullPlan,
   withRestOfDelay,
 } from "./full_queue.ts";
-import { InPlaceRetries } from "./in_place_retries.ts";
 import type { Reporter } from "./reporter.ts";
 import { ReturnLoops } from "./return_loops.ts";
 import { type PendingSettlement, settleBatch, type SettleListener } from "./settle_batch.ts";
@@ -94,7 +92,6 @@ interface PlannedDelay {
 interface LocalDelay extends PlannedDelay {
   /** When the delay began, by `Clock.elapsed`. */
   readonly sinceMs: number;
-  readonly timer: Deadline;
 }
 
 interface WriteFailures {
@@ -118,7 +115,6 @@ export class Settler implements SettleListener {
   readonly #startedAtMs: number;
   readonly #localDelays: Map<ActiveDelivery, LocalDelay> = new Map();
   readonly #writeFailureHistory: Map<ActiveDelivery, WriteFailures> = new Map();
-  readonly inPlaceRetries: InPlaceRetries;
   /** Tracks failing messages that are requeued without using an attempt, and may loop forever. */
   readonly loops: ReturnLoops;
   /** The deliveries whose write is overdue or has failed. */
@@ -137,7 +133,6 @@ export class Settler implements SettleListener {
     this.#owner = owner;
     this.#startedAtMs = env.clock.elapsed();
     this.blockedWrites = new BlockedWrites(env);
-    this.inPlaceRetries = new InPlaceRetries(env);
     this.loops = new ReturnLoops(env.clock);
   }
 
@@ -197,11 +192,7 @@ export class Settler implements SettleListener {
   forget(active: ActiveDelivery): void {
     if (this.#writeFailureHistory.size > 0) this.#writeFailureHistory.delete(active);
     this.blockedWrites.forget(active);
-    this.inPlaceRetries.remove(active);
-    // `keeper` names the part of the worker in which a delivery waits. Here, that is a local delay.
-    if (active.wait?.keeper !== "settler") return;
-    this.#env.deadlines.remove(this.#localDelays.get(active)?.timer);
-    this.#localDelays.delete(active);
+    if (this.#localDelays.size > 0) this.#localDelays.delete(active);
   }
 
   /** Carries out a decision with the next `send`, or after the decision's local delay. */
@@ -241,6 +232,13 @@ export class Settler implements SettleListener {
     this.#beginSettling(active, countsRequeues ? UNCOUNTED_REQUEUE : requeue, "shutdown");
   }
 
+  /**
+   * Runs the next attempt in this worker, on a broker that cannot retry: Kafka without retry tiers.
+   * The delivery stays unsettled, so later messages of its partition wait and keep their order.
+   *
+   * The broker knows nothing of these attempts. A stop, a pause or a rebalance requeues the delivery
+   * (see `awaitingRetry` in `waits.ts`), and its next worker counts from the start.
+   */
   #retryInPlace(active: ActiveDelivery, decision: Decision, cause: SettleCause): void {
     const { settlement } = decision;
     const isDeferral = cause === "deferred";
@@ -251,12 +249,20 @@ export class Settler implements SettleListener {
       return this.schedule(active, { settlement: UNCOUNTED_REQUEUE, localDelayMs }, cause);
     }
     active.forgetError();
-    this.inPlaceRetries.add(active, localDelayMs, () => {
+    const runAgain = (): void => {
       // The message blocks its partition as a requeued one would, which may become a stall.
       this.loops.settled(active.message.messageId, { kind: "return" }, cause);
       active.waitedMs += localDelayMs;
       this.#runNextAttempt(active, settlement);
-    });
+    };
+    // A timer of 0 would never fire on a fake clock that nobody advances.
+    if (localDelayMs <= 0) {
+      active.moveTo("awaitingRetry");
+      return runAgain();
+    }
+    active.waitUntil("awaitingRetry", this.#env.clock.elapsed() + localDelayMs, runAgain);
+    // A worker that is stopping or paused requeues the delivery in its next pass.
+    this.#env.wake();
   }
 
   #startLocalDelay(active: ActiveDelivery, delay: PlannedDelay): void {
@@ -265,18 +271,17 @@ export class Settler implements SettleListener {
     }
     const sinceMs = this.#env.clock.elapsed();
     const endsAtMs = delay.queueFullPlan?.wakeAtMs ?? sinceMs + delay.delayMs;
-    active.moveTo(delay.queueFullPlan ? "awaitingRoom" : "delayedLocally");
-    const timer = this.#env.deadlines.at(endsAtMs, () => this.#endLocalDelay(active, false));
-    this.#localDelays.set(active, { ...delay, sinceMs, timer });
+    const state = delay.queueFullPlan ? "awaitingRoom" : "delayedLocally";
+    active.waitUntil(state, endsAtMs, () => this.#endLocalDelay(active, false));
+    this.#localDelays.set(active, { ...delay, sinceMs });
   }
 
   /** Resumes a delayed delivery, when its time has come or a shutdown cuts the delay short. */
   #endLocalDelay(active: ActiveDelivery, isCutShort: boolean): void {
     const delay = this.#localDelays.get(active);
     if (delay === undefined) return;
-    const { settlement, cause, delayMs, sinceMs, timer } = delay;
+    const { settlement, cause, delayMs, sinceMs } = delay;
     this.#localDelays.delete(active);
-    this.#env.deadlines.remove(timer);
     if (delay.queueFullPlan) {
       return this.#endQueueFullWait(active, delay, delay.queueFullPlan, isCutShort);
     }

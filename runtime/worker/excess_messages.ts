@@ -5,6 +5,7 @@
  * @module
  */
 
+import { ownSlots } from "../delivery/environment.ts";
 import type { WorkerParts } from "./worker_parts.ts";
 import type { Step } from "./worker_state.ts";
 
@@ -74,10 +75,11 @@ function checkExcessPrefetch(parts: WorkerParts, nowMs: number): number {
  * In a strict `priority`, a key's refused messages stay in the worker, to keep the key from the lower
  * queues. Returns true if the limit now admits more of them than this worker's slots can run soon.
  */
-function isHoardingCosts({ env: { flow }, gate, manager }: WorkerParts): boolean {
+function isHoardingCosts({ env, gate, manager }: WorkerParts): boolean {
+  const { flow } = env;
   const isAtRisk = flow.strictOrder !== undefined && flow.byKey?.perKey === undefined &&
     flow.rateLimits.some(({ cost, key, shared, store }) => cost && key && (shared || store));
-  if (!isAtRisk || manager.ownSlots() > 0) return false;
+  if (!isAtRisk || ownSlots(env) > 0) return false;
   // In another worker, a large cost would have to wait for its turn from the beginning.
   if (gate.limits!.hasLargeWaiting) return false;
   const rounds = Math.floor(manager.backlog.awaitingSlot.length / flow.concurrency);

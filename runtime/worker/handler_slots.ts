@@ -59,8 +59,6 @@ const MAX_FINISHING_PER_SLOT: Readonly<Record<LastWrite, number>> = { mark: 2, j
 
 /** The slots of one worker. The caller of `start` must make sure that a slot is free. */
 export class HandlerSlots implements BatchOwner, RunOwner {
-  /** The slots in use. The deliveries of a batch share one. */
-  busy = 0;
   /** Counts each delivery's first run, except probes. While it rises, the queue is not stalled. */
   starts = 0;
   /** The number of handlers that returned or threw after their run was abandoned. */
@@ -99,7 +97,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
 
   /** Gives a handler slot to one delivery, or to the deliveries of a batch. */
   start(work: ActiveDelivery | readonly ActiveDelivery[], route: BatchRoute | undefined): void {
-    this.busy++;
+    this.#env.tally.busySlots++;
     if (work instanceof ActiveDelivery) return this.#executeRun(work, this.#beginRun(work));
     const batchCall = new BatchCall(route!, work, this.#env.deadlines, this);
     for (const active of work) this.#beginRun(active).call = batchCall;
@@ -250,7 +248,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     active.moveTo("finishing");
     run.hasSlot = false;
     run.permits?.end();
-    this.busy--;
+    this.#env.tally.busySlots--;
     prefetch.recordRun(clock.elapsed() - run.startedAtMs);
     this.#env.wake();
   }
@@ -445,7 +443,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     }
     // If the hook needs a rerun, the backlog must start it singly and not in a batch.
     active.placement = { ...active.placement, batchRoute: undefined };
-    this.busy++;
+    this.#env.tally.busySlots++;
     this.#runHook(active, this.#beginRun(active), failure);
   }
 
@@ -483,7 +481,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   /** Ends a run, and frees its slot unless others of its batch still use it. */
   release(active: ActiveDelivery): void {
     const run = active.run!;
-    if (run.hasSlot && (run.call?.leave(active) ?? true)) this.busy--;
+    if (run.hasSlot && (run.call?.leave(active) ?? true)) this.#env.tally.busySlots--;
     this.#parts.gate.ended(active);
     run.end();
   }

@@ -96,7 +96,7 @@ function findMainObstacle(
   const { slots, settler, isolation, backlog, window, gate } = parts;
   if (stallReasons.has("dependency") || slots.reruns.backOff.active) return "dependency";
   if (settler.full) return "writeFailed";
-  if (slots.busy >= env.flow.concurrency) return "handlersBusy";
+  if (env.tally.busySlots >= env.flow.concurrency) return "handlersBusy";
   // `allowance` is the number of messages that may start now.
   if (stallReasons.has("rateLimit") || gate.allowance === 0) return "rateLimit";
   // `isPostponed`: the worker has requeued a suspect, and receives nothing for now.

@@ -21,7 +21,6 @@
 
 import { DeferError } from "../../core/errors.ts";
 import { asError, codeOf, isInstanceOf, messageOf } from "../../core/thrown.ts";
-import type { Deadline } from "../../internal/util/deadlines.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { ClaimedError } from "../delivery/claimed_error.ts";
 import type { Outcome } from "../delivery/decision.ts";
@@ -57,8 +56,6 @@ export class Reruns {
   readonly #env: DeliveryEnvironment;
   readonly #parts: HandlerSlotsDeps;
   readonly #slots: Slots;
-  /** For each delivery that waits for a claim, the timer of its next try. */
-  readonly #claimTimers: Map<ActiveDelivery, Deadline> = new Map();
   /** Remembers when claims expire, to detect an owner that is still extending its claim. */
   readonly #livingClaims: LivingClaims = new LivingClaims();
 
@@ -67,10 +64,6 @@ export class Reruns {
     this.#parts = parts;
     this.#slots = slots;
     this.backOff = new OutageBackOff(env, (deliveries) => parts.backlog.addAgain(deliveries));
-  }
-
-  get awaitingClaim(): number {
-    return this.#claimTimers.size;
   }
 
   /**
@@ -87,15 +80,6 @@ export class Reruns {
       this.#waitForLimit(active, error);
     } else return false;
     return true;
-  }
-
-  /** Cancels the waits of a delivery that has been given an outcome, or was lost. */
-  remove(active: ActiveDelivery): void {
-    if (this.#claimTimers.size > 0) {
-      this.#env.deadlines.remove(this.#claimTimers.get(active));
-      this.#claimTimers.delete(active);
-    }
-    this.backOff.remove(active);
   }
 
   /**
@@ -158,13 +142,10 @@ export class Reruns {
 
   #waitForClaim(active: ActiveDelivery, error: ClaimedError): void {
     const { backlog, gate, order, report } = this.#parts;
-    const { deadlines, options } = this.#env;
+    const { clock, deadlines, options } = this.#env;
     const { run, placement: { suspect } } = active;
     const outcome = { kind: "deferred", error } as const;
     this.#endRun(active, error);
-    active.moveTo("awaitingClaim");
-    // The suspect is no longer running, so a crash during the wait must not count against it.
-    if (suspect) void this.#slots.recordRunsAlone(active, false);
     this.backOff.remove(active);
     // Long handlers may have taken every slot during the wait. Another worker may have a free one.
     const deferIfStillWaiting = (): void => {
@@ -172,7 +153,6 @@ export class Reruns {
       if (mayDefer && !order.isOrdered(active)) this.#parts.conclude(active, outcome);
     };
     const returnToBacklog = (): void => {
-      this.#claimTimers.delete(active);
       backlog.addAgain([active]);
       deadlines.add(MAX_SLOT_WAIT_MS, deferIfStillWaiting);
     };
@@ -180,7 +160,9 @@ export class Reruns {
     // start, the other takes the claim but is refused a start. Jitter breaks that cycle.
     const needsJitter = active.chargePoint !== "atHandler" && gate.limits?.asksStore;
     const delayMs = needsJitter ? error.delayMs * (1 + options.random()) / 2 : error.delayMs;
-    this.#claimTimers.set(active, deadlines.add(delayMs, returnToBacklog));
+    active.waitUntil("awaitingClaim", clock.elapsed() + delayMs, returnToBacklog);
+    // The suspect is no longer running, so a crash during the wait must not count against it.
+    if (suspect) void this.#slots.recordRunsAlone(active, false);
     report.outcome(active, outcome);
     this.#env.wake();
   }

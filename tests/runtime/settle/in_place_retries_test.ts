@@ -1,6 +1,6 @@
 /**
  * Tests the attempts that a worker runs itself, on Kafka without retry tiers
- * (`runtime/settle/in_place_retries.ts`). All messages are in one partition.
+ * (`runtime/settle/settler.ts`). All messages are in one partition.
  *
  * At its longest, the default backoff is 1 s, and then 30 s, so the attempts run at 0 s, 1 s and 31 s.
  *

@@ -1,5 +1,5 @@
 /**
- * Tests retries on Kafka without retry tiers or a companion (`runtime/settle/in_place_retries.ts`).
+ * Tests retries on Kafka without retry tiers or a companion (`runtime/settle/settler.ts`).
  * The worker runs a failed record's attempts itself, while the record stays uncommitted.
  *
  * A _run_ is written `<n>.<attempt>`, where `n` is the record's position in the published list.

@@ -67,7 +67,7 @@ export type PauseReason = "manual" | "retryAfter" | "circuitOpen";
 /** The cause of a stall. Every `PauseReason` is also a possible cause. */
 export type StallReason =
   | PauseReason
-  /** Every handler slot is in use, and no handler finishes. */
+  /** Every handler slot is in use and no handler finishes, or a circuit breaker's probe hangs. */
   | "handlersBusy"
   /**
    * An unfinished message blocks the later messages of its partition, group or key. Other keys may
@@ -99,7 +99,10 @@ export type StallReason =
 export interface Stall {
   /** What keeps the handlers from starting. */
   readonly reason: StallReason;
-  /** The start of the stall, in Unix milliseconds. */
+  /**
+   * The start of the stall, in Unix milliseconds. For `handlersBusy`, it is no earlier than the last
+   * start or progress of a running handler.
+   */
   readonly sinceMs: number;
 }
 

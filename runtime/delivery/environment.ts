@@ -31,6 +31,10 @@ export interface ClientEnvironment {
   staysInPlace(queue: string): boolean;
   /** Returns the topic or address that feeds a queue, if it has one. */
   sourceOf?(queue: string): string | undefined;
+  /** Asks the broker how many messages are waiting on a queue. */
+  countWaiting(queue: string): Promise<number>;
+  /** Returns true if the broker would allow `concurrency.fair` on a queue. */
+  supportsFairOption(queue: string): boolean;
   readonly options: ResolvedOptions;
   readonly clock: Clock;
   readonly hub: EventHub;

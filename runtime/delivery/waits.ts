@@ -7,8 +7,6 @@
  * @module
  */
 
-import type { StallReason } from "../api/events.ts";
-
 /** Why the worker requeues waiting messages. `surplus` means that it holds more than it should. */
 export type RequeueCause = "shutdown" | "paused" | "surplus";
 
@@ -56,8 +54,6 @@ export interface Wait {
   readonly chargePoint: ChargePoint;
   /** The counter of `health()` that includes the delivery. */
   readonly countsAs: "inFlight" | "delayedLocally";
-  /** The reason to report if the queue stalls on this wait. */
-  readonly stall: StallReason | undefined;
 }
 
 export type WaitState =
@@ -90,24 +86,17 @@ export const WAITS: Readonly<Record<WaitState, Wait> & Partial<Record<string, Wa
    */
   ready: row("backlog", "ready", ALWAYS, "atStart", "inFlight"),
   /** Waits for earlier deliveries of its partition, group, session or key. */
-  queued: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "blocked"),
+  queued: row("backlog", "blocked", ALWAYS, "atStart", "inFlight"),
   /** Waits for a permit of a cap that all workers share. */
   awaitingPermit: row("backlog", "permit", ALWAYS, "atStart", "inFlight"),
   /** Waits for capacity under a rate limit, or for its key's pause to end. */
-  rateLimited: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "rateLimit"),
+  rateLimited: row("backlog", "blocked", ALWAYS, "atStart", "inFlight"),
   /** Waits for the queue's pause to end, after an HTTP 429 or a failed circuit breaker trial. */
-  awaitingGate: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "blocked"),
+  awaitingGate: row("backlog", "blocked", ALWAYS, "atStart", "inFlight"),
   /** Waits for a failed dependency that the next message would need too. */
-  awaitingDependency: row("reruns", "withSlot", ON_STOP, "atUserCode", "inFlight", "dependency"),
+  awaitingDependency: row("reruns", "withSlot", ON_STOP, "atUserCode", "inFlight"),
   /** Waits for a failed store that only some handlers need, such as the job store. */
-  awaitingStore: row(
-    "reruns",
-    "withoutSlot",
-    ON_STOP_OR_CLOSE,
-    "atUserCode",
-    "inFlight",
-    "dependency",
-  ),
+  awaitingStore: row("reruns", "withoutSlot", ON_STOP_OR_CLOSE, "atUserCode", "inFlight"),
   /** Waits for another delivery's _claim_: an idempotency lock, or a schedule's lease. */
   awaitingClaim: row("reruns", "withoutSlot", WITHOUT_WARNING, "atHandler", "delayedLocally"),
   /**
@@ -137,9 +126,8 @@ function row(
   requeue: Wait["requeue"],
   chargePoint: ChargePoint,
   countsAs: Wait["countsAs"],
-  stall?: StallReason,
 ): Wait {
-  return { keeper, takes, requeue, chargePoint, countsAs, stall };
+  return { keeper, takes, requeue, chargePoint, countsAs };
 }
 
 /** The count and the body bytes of the deliveries that wait in each `Room`. */

@@ -18,7 +18,6 @@
  */
 
 import type { Deadline } from "../../internal/util/deadlines.ts";
-import type { StallReason } from "../api/events.ts";
 import type { SharedCaps } from "../api/flow_options.ts";
 import { groupPerKeyOf } from "../api/queue_options.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
@@ -129,7 +128,7 @@ export class PermitWaits {
   }
 
   /** True if deliveries wait only because other queues of `priority` are running their keys. */
-  get #awaitsOtherQueues(): boolean {
+  get awaitsOtherQueues(): boolean {
     return this.#caps.perKey === undefined && this.#waiting.size > 0 && !this.isTotalFull &&
       this.#hasGroupKeyCap;
   }
@@ -170,13 +169,6 @@ export class PermitWaits {
   /** True if a message, here or in another worker, waits for one of this worker's handlers. */
   get holdsUpOthers(): boolean {
     return this.#env.tally.busySlots > 0 && this.holder?.holdsUpOthers === true;
-  }
-
-  /** The reason to report if nothing starts. */
-  get obstacle(): StallReason | undefined {
-    if (this.holdsUpOthers) return "blocked";
-    if (this.#awaitsOtherQueues) return "priority";
-    return this.counts.waiting > 0 ? "sharedConcurrency" : undefined;
   }
 
   createHolder(link: CompanionLink, onChange: () => void): PermitHolder {

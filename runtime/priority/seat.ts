@@ -64,13 +64,12 @@ export interface SeatOwner {
   prefetch(): Pick<Prefetch, "count" | "meanRunMs">;
   /** See `HeadStart.room`. */
   headStart(): number;
-  /** True while a delivery waits for a failed dependency. */
+  /** True after a failure of a dependency or a receive, which only another try can clear. */
   isBackingOff(): boolean;
   /** False if the worker is stopping, or cannot reach the broker. */
   mayReceive(): boolean;
   /** The number of messages that the open receives ask for. */
   requestedCount(): number;
-  countWaiting(): Promise<number>;
 }
 
 /** One worker's place in its group. Times are by `Clock.elapsed`. */
@@ -459,24 +458,25 @@ export class Seat {
     const backlog = this.#owner.backlog();
     // A fair queue's count includes the backlog of the keys that are at their caps.
     const hasCappedKeys = this.#env.flow.byKey?.fair && backlog.size > backlog.readyRuns;
-    return hasCappedKeys ? Promise.resolve(0) : this.#owner.countWaiting();
+    return hasCappedKeys ? Promise.resolve(0) : this.#env.countWaiting(this.#env.queue);
   }
 
   recordProgress(atMs: number): void {
     this.#group.progressAtMs = Math.max(this.#group.progressAtMs, atMs);
   }
 
-  /**
-   * Returns the reason to report if other queues keep this one from starting, and the last time that
-   * any of them started or progressed.
-   */
-  obstacle(): { reason: StallReason | undefined; activeAtMs: number } {
-    const activeAtMs = Math.max(this.#group.startedAtMs, this.#group.progressAtMs);
+  /** When any of the group's queues last started a handler, or saw one progress. */
+  get groupActiveAtMs(): number {
+    return Math.max(this.#group.startedAtMs, this.#group.progressAtMs);
+  }
+
+  /** The reason to report if other queues keep this one from starting. */
+  get stallReason(): StallReason | undefined {
     const isEmpty = this.#isDrained && this.#owner.backlog().size === 0;
-    if (isEmpty || !this.isHeldBack) return { reason: undefined, activeAtMs };
+    if (isEmpty || !this.isHeldBack) return undefined;
     const isStuck = this.freeSlots <= 0 &&
-      this.#env.clock.elapsed() - activeAtMs >= this.#env.options.stallAfterMs;
-    return { reason: isStuck ? "handlersBusy" : "priority", activeAtMs };
+      this.#env.clock.elapsed() - this.groupActiveAtMs >= this.#env.options.stallAfterMs;
+    return isStuck ? "handlersBusy" : "priority";
   }
 
   /** Returns this seat's view of the group's permits. `createShared` is for `concurrency.shared`. */

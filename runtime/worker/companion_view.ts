@@ -6,12 +6,14 @@
  */
 
 import type { CompanionWorker } from "../delivery/companion_link.ts";
-import type { WorkerParts } from "./worker_parts.ts";
+import { findHolds, isRateLimited } from "./holds.ts";
+import type { Situation } from "./situation.ts";
 
 export function createCompanionView(
-  { env, manager, gate }: WorkerParts,
+  situation: Situation,
   worker: Pick<CompanionWorker, "options" | "client" | "health" | "waits">,
 ): CompanionWorker {
+  const { env, manager, gate } = situation;
   return {
     ...worker,
     counts: manager.counts,
@@ -19,7 +21,7 @@ export function createCompanionView(
     deliveries: () => manager.deliveries(),
     keyOf: (delivery) => manager.keyOf(delivery),
     isIsolating: () => manager.isolation.hasOrAwaitsTurn,
-    isLimited: () => manager.load().obstacle === "rateLimit",
+    isLimited: () => isRateLimited(findHolds(situation)),
     awaitsPermits: () => manager.backlog.permits?.isShutOut === true,
     setMovesBusyKeys(isMoving): void {
       if (manager.backlog.movesBusyKeys === isMoving) return;

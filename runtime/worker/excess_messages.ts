@@ -6,15 +6,16 @@
  */
 
 import { ownSlots } from "../delivery/environment.ts";
-import type { WorkerParts } from "./worker_parts.ts";
+import { findHolds } from "./holds.ts";
+import type { Situation } from "./situation.ts";
 import type { Step } from "./worker_state.ts";
 
 /** A prefetched message that has waited this long for a handler slot counts as excess prefetch. */
 export const MAX_PREFETCH_WAIT_MS = 250;
 
 /** Returns the requeue to begin if messages have waited too long, or else lowers an unused limit. */
-export function shedExcessMessages(parts: WorkerParts): Step | undefined {
-  const { env, receivers, manager } = parts;
+export function shedExcessMessages(situation: Situation): Step | undefined {
+  const { env, receivers, manager } = situation;
   const receiver = receivers.current;
   const nowMs = env.clock.elapsed();
   if (receivers.isReceiving) receivers.lastSeenReceivingAtMs = nowMs;
@@ -22,11 +23,12 @@ export function shedExcessMessages(parts: WorkerParts): Step | undefined {
   // worker cannot see them. They may have been there ever since a receive was last open.
   // `isResizable` is true only for such a broker, because no other has a prefetch limit to resize.
   const bufferedSinceMs = receiver?.isResizable ? receivers.lastSeenReceivingAtMs : Infinity;
-  const waitingSinceMs = Math.min(manager.load().waitingSinceMs, bufferedSinceMs);
+  const oldest = manager.deliveries().find(({ isInBacklog }) => isInBacklog);
+  const waitingSinceMs = Math.min(oldest?.arrivedAtMs ?? Infinity, bufferedSinceMs);
   const isNearBrokerTimeout = nowMs - waitingSinceMs >= env.choices.maxWaitMs;
-  const excessCount = checkExcessPrefetch(parts, nowMs);
+  const excessCount = checkExcessPrefetch(situation, nowMs);
   if (isNearBrokerTimeout) return "beginFullRequeue";
-  if (excessCount > 0 || mustYieldMessages(parts)) {
+  if (excessCount > 0 || mustYieldMessages(situation)) {
     // Prefetch would take the same messages straight back. So it stays off until one handler has
     // finished for each message that is requeued.
     manager.prefetch.suspendForRuns(excessCount);
@@ -37,7 +39,7 @@ export function shedExcessMessages(parts: WorkerParts): Step | undefined {
 }
 
 /** True if other queues have long held this one back, so that other workers should have it. */
-function mustYieldMessages({ env, receivers, manager, seat }: WorkerParts): boolean {
+function mustYieldMessages({ env, receivers, manager, seat }: Situation): boolean {
   const holdsAny = receivers.current !== undefined || manager.backlog.size > 0;
   return seat?.mustLetGo === true && holdsAny &&
     env.choices.excessPrefetch === "requeue" &&
@@ -50,18 +52,18 @@ function mustYieldMessages({ env, receivers, manager, seat }: WorkerParts): bool
  *
  * @returns The number of waiting deliveries if they should be requeued for that reason, else 0.
  */
-function checkExcessPrefetch(parts: WorkerParts, nowMs: number): number {
-  const { env, gate, manager, seat } = parts;
+function checkExcessPrefetch(situation: Situation, nowMs: number): number {
+  const { env, manager } = situation;
   const { prefetch, backlog, waitingCount: waiting, window } = manager;
   // Deliveries that wait for their cost are `ready` together at each try, but do not lack a slot.
   const awaitingSlot = backlog.awaitingSlot.filter((active) =>
     active.placement.limitCosts === undefined || !backlog.limitWaits.wasRefused(active)
   );
-  const isShortOfSlots = awaitingSlot.length > window.maxAwaitingSlot && gate.mayStart &&
-    !backlog.permits?.isTotalFull && !seat?.isHeldBack;
+  const isShortOfSlots = awaitingSlot.length > window.maxAwaitingSlot &&
+    !findHolds(situation).some(({ idlesSlots }) => idlesSlots);
   const hasWaitedTooLong = isShortOfSlots &&
     nowMs - awaitingSlot[0]!.arrivedAtMs >= MAX_PREFETCH_WAIT_MS;
-  const hasExcess = hasWaitedTooLong || isHoardingCosts(parts);
+  const hasExcess = hasWaitedTooLong || isHoardingCosts(situation);
   // The frequent checks can end once excess is found, or when nothing waits for a slot.
   if (hasExcess || awaitingSlot.length === 0) prefetch.resetWasUsed();
 
@@ -75,7 +77,7 @@ function checkExcessPrefetch(parts: WorkerParts, nowMs: number): number {
  * In a strict `priority`, a key's refused messages stay in the worker, to keep the key from the lower
  * queues. Returns true if the limit now admits more of them than this worker's slots can run soon.
  */
-function isHoardingCosts({ env, gate, manager }: WorkerParts): boolean {
+function isHoardingCosts({ env, gate, manager }: Situation): boolean {
   const { flow } = env;
   const isAtRisk = flow.strictOrder !== undefined && flow.byKey?.perKey === undefined &&
     flow.rateLimits.some(({ cost, key, shared, store }) => cost && key && (shared || store));

@@ -11,7 +11,8 @@ import type { KeyLoad, LineCounts, QueueShare, ReachedLimit, Waits } from "../ap
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { counterNameOf } from "../limits/counters.ts";
 import type { RateLimits } from "../limits/rate_limits.ts";
-import type { WorkerParts } from "./worker_parts.ts";
+import { findHolds, isRateLimited } from "./holds.ts";
+import type { Situation } from "./situation.ts";
 
 const MAX_LISTED_KEYS = 5;
 
@@ -20,20 +21,20 @@ const REFUSED_KEY_MS = 60_000;
 
 /** Returns what holds the worker back, or undefined if there is nothing to report. */
 export function describeWaits(
-  parts: WorkerParts,
+  situation: Situation,
   keyBacklog: Waits["keyBacklog"],
   lineCounts: LineCounts = new Map(),
 ): Waits | undefined {
-  const { env, manager: { backlog } } = parts;
+  const { env, manager: { backlog } } = situation;
   const allWaitingOf = ({ waiting, inLine = 0 }: KeyLoad): number => waiting + inLine;
-  const keys = keyLoads(parts, lineCounts)
+  const keys = keyLoads(situation, lineCounts)
     .sort((a, b) => allWaitingOf(b) - allWaitingOf(a) || b.running - a.running)
     .slice(0, MAX_LISTED_KEYS);
   const listedInLine = keys.reduce((sum, { inLine = 0 }) => sum + inLine, 0);
   const allInLine = lineCounts.values().reduce((sum, count) => sum + count, 0);
-  const rateLimits = reachedLimits(parts);
-  const share = rateLimits.some(({ hasKey }) => !hasKey) && shareOf(parts);
-  const behind = queuesAhead(parts);
+  const rateLimits = reachedLimits(situation);
+  const share = rateLimits.some(({ hasKey }) => !hasKey) && shareOf(situation);
+  const behind = queuesAhead(situation);
   const fullCap = backlog.permits?.isTotalFull && backlog.permits.counts.waiting > 0 &&
     env.flow.shared?.max;
   const waits = {
@@ -49,7 +50,7 @@ export function describeWaits(
 }
 
 /** Counts the messages that have not requested a permit yet, because their key is at its cap. */
-export function countQueuedForPermits({ env, manager }: WorkerParts): number {
+export function countQueuedForPermits({ env, manager }: Situation): number {
   const cap = env.flow.shared?.perKey;
   if (cap === undefined) return 0;
   return [...groupByKey(manager.deliveries()).values()]
@@ -68,7 +69,7 @@ function isAtCap(deliveries: readonly ActiveDelivery[], cap: number): boolean {
     deliveries.filter(({ isAtWork }) => isAtWork).length >= cap;
 }
 
-function keyLoads({ env: { flow }, manager }: WorkerParts, lineCounts: LineCounts): KeyLoad[] {
+function keyLoads({ env: { flow }, manager }: Situation, lineCounts: LineCounts): KeyLoad[] {
   const sharedCap = flow.shared?.perKey;
   const localCap = flow.byKey?.perKey ?? sharedCap;
   if (localCap === undefined) return [];
@@ -95,10 +96,12 @@ function mayExplainWait({ running, waiting, inLine = 0, cap, isShared }: KeyLoad
   return waiting + inLine > 0 || (isShared ? running > 0 : cap > 1 && running >= cap);
 }
 
-function reachedLimits({ env, manager, gate: { limits }, seat }: WorkerParts): ReachedLimit[] {
+function reachedLimits(situation: Situation): ReachedLimit[] {
+  const { env, manager, gate: { limits }, seat } = situation;
   if (limits === undefined) return [];
   const { lastRefusal, size: waitingCount } = manager.backlog.limitWaits;
   const nowMs = env.clock.elapsed();
+  const holds = findHolds(situation);
   let usedUp: readonly RateLimitOptions[] = [];
   if (lastRefusal && (waitingCount > 0 || nowMs < lastRefusal.untilMs)) {
     const { refusal: { limit, name, cost }, atMs } = lastRefusal;
@@ -107,11 +110,10 @@ function reachedLimits({ env, manager, gate: { limits }, seat }: WorkerParts): R
       : undefined;
     if (!isYieldLimit(limit)) return [{ ...describeLimit(limit, env.flow), cost, key }];
     usedUp = [limit];
-  } else if (limits.failure) return [];
-  else if (manager.load().obstacle === "rateLimit") {
+  } else if (isRateLimited(holds)) {
     // While a keyless limit is full, the worker receives nothing, so there is no refusal to read.
     usedUp = limits.options.filter((limit) => isUsedUp(limit, limits));
-  } else if (seat?.obstacle().reason === "priority") {
+  } else if (seat && holds[0]?.reason === "priority") {
     usedUp = limits.options.filter((limit) => seat.isLeftNoStarts(limit));
   }
   const ownLimits = usedUp.filter((limit) => !isYieldLimit(limit));
@@ -129,7 +131,7 @@ function isUsedUp(limit: RateLimitOptions, limits: RateLimits): boolean {
   return !limit.key && left <= 0 && !isUnknown;
 }
 
-function shareOf({ env: { flow: { weights }, queue } }: WorkerParts): QueueShare | undefined {
+function shareOf({ env: { flow: { weights }, queue } }: Situation): QueueShare | undefined {
   return weights && {
     others: [...weights.keys()].filter((other) => other !== queue),
     weight: weights.get(queue)!,
@@ -152,7 +154,7 @@ function describeLimit(
   };
 }
 
-function queuesAhead({ env: { flow: { strictOrder }, queue }, seat }: WorkerParts): string[] {
-  if (strictOrder === undefined || seat?.obstacle().reason !== "priority") return [];
+function queuesAhead({ env: { flow: { strictOrder }, queue }, seat }: Situation): string[] {
+  if (strictOrder === undefined || seat?.stallReason !== "priority") return [];
   return strictOrder.slice(0, strictOrder.indexOf(queue));
 }

@@ -5,41 +5,33 @@
  * @module
  */
 
-import type { StallReason } from "../api/events.ts";
 import type { QueueHealth } from "../api/health.ts";
 import type { LineCounts, Waits } from "../api/waits.ts";
+import { findHolds, type Hold } from "./holds.ts";
 import { IdleSlotWatch } from "./idle_slot_watch.ts";
+import type { Situation } from "./situation.ts";
 import { StallWatch } from "./stall_watch.ts";
 import { countQueuedForPermits, describeWaits } from "./waits.ts";
-import type { WorkerParts } from "./worker_parts.ts";
-import { isEnding, isResting, type WorkerState } from "./worker_state.ts";
+import { isEnding, isResting } from "./worker_state.ts";
 
 export class WorkerStatus {
-  readonly #parts: WorkerParts;
+  readonly #situation: Situation;
   readonly #stallWatch: StallWatch;
   readonly #idleSlotWatch: IdleSlotWatch;
 
-  constructor(parts: WorkerParts) {
-    this.#parts = parts;
-    this.#stallWatch = new StallWatch(parts.env);
-    this.#idleSlotWatch = new IdleSlotWatch(parts.env);
+  constructor(situation: Situation) {
+    this.#situation = situation;
+    this.#stallWatch = new StallWatch(situation);
+    this.#idleSlotWatch = new IdleSlotWatch(situation);
   }
 
   /** Updates the stall and idle-slot watches, which warn when messages cannot start for long. */
   reportStalls(): void {
-    const { env, manager, seat } = this.#parts;
-    const load = manager.load();
-    // Delayed messages that are due stay in the companion while the broker refuses to take them.
-    const hasStuckTimers = env.companion?.link?.isStuck(env.queue) === true;
-    seat?.recordProgress(load.progressAtMs);
-    const inGroup = seat?.obstacle();
-    const reason = this.#externalStallReason() ?? inGroup?.reason ?? load.obstacle ??
-      (hasStuckTimers ? "writeFailed" : undefined);
-    this.#idleSlotWatch.check(manager, seat?.freeSlots);
-    const hasWaitingMessages = manager.waitingCount > 0 || hasStuckTimers ||
-      manager.backlog.permits?.holdsUpOthers === true;
-    const progressAtMs = inGroup?.reason ? inGroup.activeAtMs : load.progressAtMs;
-    this.#stallWatch.check({ ...load, progressAtMs }, reason, hasWaitingMessages);
+    const { manager, seat } = this.#situation;
+    seat?.recordProgress(manager.progressAtMs());
+    const holds = findHolds(this.#situation);
+    this.#idleSlotWatch.check(holds);
+    this.#stallWatch.check(holds[0]?.reason);
   }
 
   /** Called when the worker stops receiving, which ends any stall. */
@@ -47,77 +39,56 @@ export class WorkerStatus {
     this.#stallWatch.end();
   }
 
-  /** The error of the store behind a shared rate limit or cap, while it fails. */
-  get #limitStoreError(): Error | undefined {
-    const { gate, manager } = this.#parts;
-    return gate.limits?.failure?.error ?? manager.backlog.permits?.holder?.failure;
-  }
-
-  #externalStallReason(): StallReason | undefined {
-    const { gate, receivers } = this.#parts;
-    const { paused: pauseReason } = gate;
-    const { isFailing: failing, current } = receivers;
-    if (pauseReason !== undefined) return pauseReason;
-    if (this.#limitStoreError) return "rateLimitStore";
-    return failing || current?.isSubscribing ? "connection" : undefined;
-  }
-
   /** Why the worker is not ready, for `health().reasons`. A requested pause or stop is no fault. */
-  notReadyReason(state: WorkerState): string | undefined {
-    const { env, gate, receivers, manager } = this.#parts;
-    const { outageDescription: gateFailure, paused } = gate;
-    const { isFailing: failing, current, lastError, lastPollAtMs } = receivers;
-    const { isBackingOff, settler: { writeError } } = manager;
-    const workerLabel = `the worker for '${env.queue}'`;
+  notReadyReason(): string | undefined {
+    const { state, env, gate, receivers, manager } = this.#situation;
     if (isEnding(state)) return undefined;
-    if (gateFailure !== undefined) return gateFailure;
-    if (paused !== undefined) return undefined;
-    const storeError = this.#limitStoreError;
-    if (storeError) return `${workerLabel} cannot get permits: ${storeError.message}`;
-    if (failing || isBackingOff) return `${workerLabel} is backing off: ${lastError?.message}`;
+    const fault = findHolds(this.#situation).find(({ fault }) => fault)?.fault;
+    if (fault !== undefined || gate.closed) return fault;
+    // A failed write is a fault long before it holds up other messages.
+    const { writeError } = manager.settler;
+    const workerLabel = `the worker for '${env.queue}'`;
     if (writeError) {
       return `${workerLabel} cannot write a retry or dead letter: ${writeError.message}`;
     }
     // A worker that is subscribing again after a pause, or is waiting for room, stays ready.
-    const isReady = current?.subscription || lastPollAtMs !== null || isResting(state);
+    const isReady = receivers.current?.subscription || receivers.lastPollAtMs !== null ||
+      isResting(state);
     return isReady ? undefined : `${workerLabel} has not subscribed yet`;
   }
 
-  health(state: WorkerState): QueueHealth {
-    const { env, gate, receivers, manager } = this.#parts;
-    const { paused } = gate;
+  health(): QueueHealth {
+    const { env, gate: { paused }, receivers, manager } = this.#situation;
+    const holds = findHolds(this.#situation);
     const permits = env.flow.shared && manager.backlog.permits?.counts;
     const shared = permits &&
-      { ...permits, waiting: permits.waiting + countQueuedForPermits(this.#parts) };
-    const { lastError, lastPollAtMs } = receivers;
+      { ...permits, waiting: permits.waiting + countQueuedForPermits(this.#situation) };
     const { stall } = this.#stallWatch;
     return {
       queue: env.queue,
-      state: this.#healthState(state),
+      state: this.#healthState(holds),
       ...(paused && { paused }),
       ...(stall && { stalled: stall }),
       ...(shared && { shared }),
       window: manager.window.size,
-      lastPollAtMs,
-      lastError: this.#limitStoreError ?? lastError,
-      ...manager.load().counts,
+      lastPollAtMs: receivers.lastPollAtMs,
+      lastError: holds.find(({ error }) => error)?.error ?? receivers.lastError,
+      ...manager.load(),
     };
   }
 
   /** Returns the configured limits that hold back the worker's messages. */
   waits(lineCounts: LineCounts | undefined): Waits | undefined {
-    return describeWaits(this.#parts, this.#idleSlotWatch.keyBacklog, lineCounts);
+    return describeWaits(this.#situation, this.#idleSlotWatch.keyBacklog, lineCounts);
   }
 
-  #healthState(state: WorkerState): QueueHealth["state"] {
-    const { gate, receivers, manager } = this.#parts;
-    const { paused } = gate;
-    const receiver = receivers.current;
+  #healthState(holds: readonly Hold[]): QueueHealth["state"] {
+    const { state, gate, receivers: { current: receiver } } = this.#situation;
     if (isEnding(state)) return "stopping";
-    if (paused) return "paused";
-    if (receiver?.activeBackOffCount || manager.isBackingOff || this.#limitStoreError) {
-      return "backingOff";
-    }
+    if (gate.paused) return "paused";
+    // After a failed receive, the state changes when the backoff ends. Readiness awaits a success.
+    const hasOtherFault = holds.some(({ reason, fault }) => fault && reason !== "connection");
+    if (receiver?.activeBackOffCount || hasOtherFault) return "backingOff";
     return receiver?.subscription || isResting(state) ? "working" : "subscribing";
   }
 }

@@ -2,7 +2,7 @@
  * Decides where a delivery waits after a rate limit has refused it, and keeps those that wait in
  * the worker.
  *
- * An ordered delivery normally waits here. For any other, `Backlog` asks `bookBrokerDelay`:
+ * `Backlog` asks `chooseWait`. An ordered delivery normally waits here. For any other:
  *
  * - A short wait usually happens here. `add` groups the deliveries by the _name_ of the counter
  *   that refused them (a limit and a key), and each group is tried again together.
@@ -32,6 +32,8 @@ import { LARGE_FRACTION } from "../limits/cost_turns.ts";
 import { CostWaits } from "../limits/cost_waits.ts";
 import type { Refusal } from "../limits/counters.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
+import type { RateLimits } from "../limits/rate_limits.ts";
+import { isOrdered } from "./lines.ts";
 
 /** Maximum number of names whose `ReturnSchedule` is remembered. The oldest are forgotten. */
 const MAX_RETURN_SCHEDULES = 10_000;
@@ -63,6 +65,7 @@ export class LimitWaits {
     | { readonly refusal: Refusal; readonly atMs: number; readonly untilMs: number }
     | undefined;
   readonly #env: DeliveryEnvironment;
+  readonly #lookAhead: number;
   readonly #tryAgain: (deliveries: ActiveDelivery[]) => void;
   readonly #groups: Map<string, WaitGroup> = new Map();
   readonly #groupByDelivery: Map<ActiveDelivery, WaitGroup> = new Map();
@@ -72,8 +75,13 @@ export class LimitWaits {
   readonly #returnSchedules: Map<string, ReturnSchedule> = new BoundedMap(MAX_RETURN_SCHEDULES);
 
   /** @param tryAgain Gets a group's deliveries when their wait is over, and must `remove` them. */
-  constructor(env: DeliveryEnvironment, tryAgain: (deliveries: ActiveDelivery[]) => void) {
+  constructor(
+    env: DeliveryEnvironment,
+    lookAhead: number,
+    tryAgain: (deliveries: ActiveDelivery[]) => void,
+  ) {
     this.#env = env;
+    this.#lookAhead = lookAhead;
     this.#tryAgain = tryAgain;
   }
 
@@ -99,7 +107,7 @@ export class LimitWaits {
   }
 
   /** Records a refusal for the worker's status. A key's pause after an HTTP 429 is no limit. */
-  noteRefusal(refusal: Refusal, waitMs: number): void {
+  #noteRefusal(refusal: Refusal, waitMs: number): void {
     if (refusal.isPause || refusal.undecided || !Number.isFinite(waitMs)) return;
     const atMs = this.#env.clock.elapsed();
     const previous = this.lastRefusal?.refusal.limit === refusal.limit
@@ -128,10 +136,20 @@ export class LimitWaits {
   /**
    * Returns the delay with which a delivery should leave the worker, or undefined if it should wait
    * here. The caller must act on the answer, because this also books the delivery's return time.
-   *
-   * @param isFull True if the worker has no room for another waiting delivery.
    */
-  bookBrokerDelay(active: ActiveDelivery, refusal: Refusal, isFull: boolean): number | undefined {
+  chooseWait(active: ActiveDelivery, refusal: Refusal, limits?: RateLimits): number | undefined {
+    const { flow, mode } = this.#env;
+    // A large cost that waits here for its turn sits out a higher queue's claim too.
+    const keepsPromise = refusal.shortage === undefined && !refusal.isPause &&
+      flow.strictOrder !== undefined && !mode.endsWithQueue && limits?.awaitsTurn(active) === true;
+    // An ordered delivery always waits here, because on the broker it would lose its place.
+    const mustStay = isOrdered(active, this.#env) || keepsPromise;
+    const brokerDelayMs = mustStay ? undefined : this.#bookBrokerDelay(active, refusal);
+    this.#noteRefusal(refusal, brokerDelayMs ?? refusal.waitMs);
+    return brokerDelayMs;
+  }
+
+  #bookBrokerDelay(active: ActiveDelivery, refusal: Refusal): number | undefined {
     const { clock, choices, companion, options: { retry: { maxLocalDelayMs } } } = this.#env;
     const { name, waitMs, unused = 0, undecided, cost, limit: { max, perMs, key: keyOf } } =
       refusal;
@@ -166,6 +184,7 @@ export class LimitWaits {
     const hasEnoughOfKey = active.placement.limitCosts !== undefined &&
       !this.#env.flow.strictOrder &&
       waitingAhead > LARGE_FRACTION * max;
+    const isFull = this.#env.tally.blocked.count - this.costs.setAsideCount >= this.#lookAhead;
     const makesRoom = keyOf !== undefined && (isFull || hasEnoughOfKey);
     if (waitedMs + untilStartMs <= maxLocalDelayMs && !makesRoom) return undefined;
     if (timerWouldHideCrash) this.#warnOfCountReset();

@@ -1,6 +1,6 @@
 /**
- * Tests how a worker keeps the broker's order (`runtime/flow/ordering_units.ts` and
- * `runtime/flow/backlog.ts`).
+ * Tests how a worker keeps the broker's order (`runtime/flow/ordering_units.ts`,
+ * `runtime/flow/lines.ts` and `runtime/flow/backlog.ts`).
  *
  * A _unit_ is a partition, FIFO group or session, whose messages run one at a time. The others are
  * _queued_ in the worker meanwhile. Message "a2" is the second of unit a, and "-1" has no unit.

@@ -114,8 +114,8 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
   },
   {
     name: "runs one handler too many for a key",
-    file: "runtime/flow/backlog.ts",
-    symbol: "Backlog.constructor",
+    file: "runtime/flow/lines.ts",
+    symbol: "Lines.constructor",
     text: `OrderingUnits(perKey`,
     instead: `OrderingUnits(perKey + 1`,
     seed: 1,

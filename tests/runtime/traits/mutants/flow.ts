@@ -14,24 +14,24 @@ import type { TraitMutant } from "../../../simulation/with_fault.ts";
 export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "runs two messages of an ordering unit concurrently",
-    file: "runtime/flow/backlog.ts",
-    symbol: "Backlog.constructor",
+    file: "runtime/flow/lines.ts",
+    symbol: "Lines.constructor",
     text: `delivery.orderingUnit`,
     instead: `undefined`,
     killedBy: "tests/runtime/flow/ordering_test.ts",
   },
   {
     name: "Kafka: sends a record to a retry tier for a rate limit",
-    file: "runtime/flow/backlog.ts",
-    symbol: "Backlog.#onRefused",
-    text: `this.#env.choices.isAlwaysOrdered`,
+    file: "runtime/flow/lines.ts",
+    symbol: "isOrdered",
+    text: `env.choices.isAlwaysOrdered`,
     instead: `false`,
     killedBy: "tests/runtime/traits/limits_test.ts",
   },
   {
     name: "Pulsar: requeues a key's first message because of a rate limit",
-    file: "runtime/flow/backlog.ts",
-    symbol: "Backlog.#onRefused",
+    file: "runtime/flow/lines.ts",
+    symbol: "isOrdered",
     text: `active.delivery.orderingUnit !== undefined`,
     instead: `false`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -46,7 +46,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   },
   {
     name: "lets a message overtake the first message of its ordering unit",
-    file: "runtime/flow/backlog.ts",
+    file: "runtime/flow/lines.ts",
     symbol: "hasNoLine",
     text: `delivery.orderingUnit === undefined`,
     instead: `true`,
@@ -71,7 +71,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Service Bus: does not let a rate-limited message wait in the companion",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.bookBrokerDelay",
+    symbol: "LimitWaits.#bookBrokerDelay",
     text: `companion?.link?.waitingPolicyOf(active.delivery)`,
     instead: `undefined`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -87,7 +87,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "SQS: spends any number of deliveries on a rate limit",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.bookBrokerDelay",
+    symbol: "LimitWaits.#bookBrokerDelay",
     text: `waitStrategy === "delayOnce"`,
     instead: `false`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -95,7 +95,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "RabbitMQ: conserves deliveries under a rate limit, as if it were SQS",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.bookBrokerDelay",
+    symbol: "LimitWaits.#bookBrokerDelay",
     text: `waitStrategy === "delayOnce"`,
     instead: `true`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -103,7 +103,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Redis: requeues a rate-limited message of a list immediately",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.bookBrokerDelay",
+    symbol: "LimitWaits.#bookBrokerDelay",
     text: `waitStrategy === "requeue"`,
     instead: `false`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -111,7 +111,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "RabbitMQ: does not let the broker delay a rate-limited message",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.bookBrokerDelay",
+    symbol: "LimitWaits.#bookBrokerDelay",
     text: `waitStrategy === "requeue"`,
     instead: `true`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -119,7 +119,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Service Bus: spends a delivery on a rate limit although it cannot delay",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.bookBrokerDelay",
+    symbol: "LimitWaits.#bookBrokerDelay",
     text: `waitStrategy === "keep"`,
     instead: `false`,
     killedBy: "tests/runtime/traits/limits_test.ts",

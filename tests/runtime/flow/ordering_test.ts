@@ -1,5 +1,5 @@
 /**
- * Tests how a worker keeps the broker's order (`runtime/flow/ordering_units.ts`,
+ * Tests how a worker keeps the broker's order (`runtime/flow/lines.ts`,
  * `runtime/flow/lines.ts` and `runtime/flow/backlog.ts`).
  *
  * A _unit_ is a partition, FIFO group or session, whose messages run one at a time. The others are

@@ -7,6 +7,7 @@
 import type { Clock } from "../../core/clock.ts";
 import type { Deadlines } from "../../internal/util/deadlines.ts";
 import type { Transport } from "../../transports/kit/transport.ts";
+import type { Connection } from "../connection/connection.ts";
 import type { Choices } from "./choices.ts";
 import type { CompanionSlot } from "./companion_link.ts";
 import type { EventHub } from "../api/events.ts";
@@ -22,6 +23,7 @@ import type { Tally } from "./waits.ts";
 
 export interface ClientEnvironment {
   readonly transport: Pick<Transport, "policy" | "subscribe">;
+  readonly connection: Pick<Connection, "ready" | "backOff" | "connects">;
   /**
    * The name of the client's transport. It is undefined if the messages are pushed, or may be
    * stored in a companion outside the process.

@@ -133,18 +133,20 @@ function row(
 /** The count and the body bytes of the deliveries that wait in each `Room`. */
 type RoomTotals = Readonly<Record<Room, { count: number; bytes: number }>>;
 
-/** A worker's running totals. `ActiveDelivery.moveTo` updates all but `busySlots`. */
+/** A worker's running totals. `ActiveDelivery.moveTo` updates all but the last two. */
 export interface Tally extends RoomTotals {
   /** The number of deliveries in each waiting state. */
   readonly inState: Record<WaitState, number>;
   /** The handler slots in use, which `HandlerSlots` counts. The deliveries of a batch share one. */
   busySlots: number;
+  /** Counts each delivery's first run, except probes. While it rises, the queue is not stalled. */
+  starts: number;
 }
 
 export function emptyTally(): Tally {
   const rooms = Object.values(WAITS).map((wait) => [wait!.takes, { count: 0, bytes: 0 }]);
   const inState = Object.fromEntries(Object.keys(WAITS).map((state) => [state, 0]));
-  return { ...Object.fromEntries(rooms), inState, busySlots: 0 };
+  return { ...Object.fromEntries(rooms), inState, busySlots: 0, starts: 0 };
 }
 
 /**

@@ -59,8 +59,6 @@ const MAX_FINISHING_PER_SLOT: Readonly<Record<LastWrite, number>> = { mark: 2, j
 
 /** The slots of one worker. The caller of `start` must make sure that a slot is free. */
 export class HandlerSlots implements BatchOwner, RunOwner {
-  /** Counts each delivery's first run, except probes. While it rises, the queue is not stalled. */
-  starts = 0;
   /** The number of handlers that returned or threw after their run was abandoned. */
   lateResults = 0;
   readonly reruns: Reruns;
@@ -124,7 +122,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     const nextAction = this.#decodeAndRoute(active, run);
     // The listener of a warning may have stopped the worker, which has then requeued the delivery.
     if (run.hasEnded) return;
-    if (run.isFirst && this.#parts.gate.paused === undefined) this.starts++;
+    if (run.isFirst && this.#parts.gate.paused === undefined) this.#env.tally.starts++;
     // A malformed message, or one without a handler, already has its outcome.
     if (nextAction.kind !== "dispatch") return this.finish(active, nextAction, false);
     const { batch, timeoutMs: routeTimeoutMs = options.handlerTimeoutMs } = nextAction.route;

@@ -118,11 +118,12 @@ export function isRateLimited(holds: readonly Hold[]): boolean {
 }
 
 /** An open circuit is a fault even during another kind of pause. */
-function pauseOf({ gate }: Situation): Hold | undefined {
+function pauseOf({ state, gate }: Situation): Hold | undefined {
   return gate.paused && {
     reason: gate.paused,
     fault: gate.circuitFailure,
-    waitMs: gate.closed ? gate.waitMs : undefined,
+    // A stopping worker gives up on a pause in its next pass, together with the message that caused it.
+    waitMs: gate.closed && !isEnding(state) ? gate.waitMs : undefined,
     idlesSlots: !gate.mayStart,
   };
 }

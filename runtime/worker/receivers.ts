@@ -20,7 +20,6 @@ import { ConnectionError } from "../../core/errors.ts";
 import { asError } from "../../core/thrown.ts";
 import { backOffMs, withTimeout } from "../../internal/util/timeouts.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
-import type { Connection } from "../connection/connection.ts";
 import { finalError, ProgramErrorCounter } from "../connection/final_errors.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import { wrapSubscription } from "../delivery/handler.ts";
@@ -35,10 +34,6 @@ const SUBSCRIBE_TIMEOUT_MS = 30_000;
 
 /** The timeout for closing a retired subscription while the worker keeps running. */
 const CLOSE_TIMEOUT_MS = 30_000;
-
-export interface ReceiversEnvironment extends DeliveryEnvironment {
-  readonly connection: Pick<Connection, "ready" | "backOff" | "connects">;
-}
 
 /** The callbacks through which `Receivers` notifies its worker. */
 export interface ReceiversOwner {
@@ -67,7 +62,7 @@ export class Receivers {
   readonly finished: AbortController = new AbortController();
   /** Aborted by the worker at the shutdown deadline, to end the wait for a pending close. */
   readonly shutdownTimedOut: AbortController = new AbortController();
-  readonly #env: ReceiversEnvironment;
+  readonly #env: DeliveryEnvironment;
   readonly #manager: DeliveryManager;
   readonly #owner: ReceiversOwner;
   readonly #programErrors: ProgramErrorCounter = new ProgramErrorCounter();
@@ -82,7 +77,7 @@ export class Receivers {
   /** Rises with each counted failure. Receives that began in one epoch count as one failure. */
   #failureEpoch = 0;
 
-  constructor(env: ReceiversEnvironment, manager: DeliveryManager, owner: ReceiversOwner) {
+  constructor(env: DeliveryEnvironment, manager: DeliveryManager, owner: ReceiversOwner) {
     this.#env = env;
     this.#manager = manager;
     this.#owner = owner;

@@ -27,15 +27,15 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.7],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.5],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.3],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 112.8],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 109.8],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 158.1],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 113.2],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 110.2],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 158.4],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    184.7,
+    185,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 201.9],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 202.3],
 ];
 
 const withinBudgetLines: string[] = [];

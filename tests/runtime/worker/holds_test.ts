@@ -162,6 +162,35 @@ test("/live fails maxStallMs after a probe has hung, although slots are free", (
     assert.match(bq.health().reasons.join(), /the circuit breaker for 'default' is open/);
   }));
 
+test("/live fails for a hung probe while another queue in priority keeps working", () =>
+  withClient(async ({ bq, clock, publish, isLive }) => {
+    bq.handle(URN, (_, { queue }) => {
+      if (queue === "free") return clock.sleep(5_000);
+      if (!bq.health().queues[0]!.paused) throw new Error("connection refused");
+      return hang();
+    });
+    await Promise.all([publish(40, "paid"), publish(200, "free")]);
+    void bq.run({ priority: ["paid", "free"], concurrency: 2, circuitBreaker: {} });
+
+    // The extra minute is for the circuit to open, and for its probe to become due.
+    await clock.advance(MAX_STALL_MS + MINUTE);
+    assert.equal(await isLive(), false);
+  }));
+
+test("/live passes when a pause ends while another queue's slow handlers have the slots", () =>
+  withClient(async ({ bq, clock, publish, isLive }) => {
+    bq.handle(URN, (_, { queue }) => {
+      if (queue === "paid" && clock.elapsed() < MINUTE) throw new RateLimitError(10 * MINUTE);
+      return clock.sleep(130_000);
+    });
+    await Promise.all([publish(30, "paid"), publish(30, "free")]);
+    void bq.run({ priority: ["paid", "free"], concurrency: 2 });
+    await clock.advance(10 * MINUTE + 5_000);
+
+    assert.equal(bq.health().queues[0]!.stalled?.reason, "handlersBusy");
+    assert.equal(await isLive(), true);
+  }));
+
 test("the status does not blame an unused rate limit for a pause's backlog", () =>
   withClient(async ({ bq, clock, publish }) => {
     bq.handle(URN, () => clock.sleep(2_000));

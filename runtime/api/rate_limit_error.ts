@@ -21,6 +21,8 @@ const DATE_PREFIX = /^\s*([a-z]{3}|\d{4}-\d\d-\d\d)/i;
  * zone, which the external service cannot know.
  */
 const ISO_TIME_WITHOUT_ZONE = /^\d{4}-\d\d-\d\d[T ][\d:.]+$/;
+/** Matches the one form of an HTTP date that names no zone, `Sun Nov  6 08:49:37 1994`. It is UTC. */
+const HTTP_DATE_WITHOUT_ZONE = /^[a-z]{3} [a-z]{3} +\d\d? [\d:]+ \d{4}$/i;
 /** Matches a duration such as `615ms` or `6m0s`, which some services send instead of seconds. */
 const DURATION = /^\s*(?:\d+(?:\.\d+)?(?:h|ms?|s))+\s*$/;
 const MS_PER_UNIT: Readonly<Record<string, number>> = { h: 3_600_000, m: 60_000, s: 1_000, ms: 1 };
@@ -115,9 +117,13 @@ function isNearbyUnixSeconds(value: number): boolean {
 
 function parseRetryAfterMs(header: string): number {
   const delayMs = DATE_PREFIX.test(header)
-    ? Date.parse(header.trim().replace(ISO_TIME_WITHOUT_ZONE, "$&Z")) - systemClock.now()
+    ? Date.parse(withZone(header.trim())) - systemClock.now()
     : durationToMs(header) ?? numericHeaderToMs(parseFloat(header));
   return Number.isFinite(delayMs) ? Math.min(Math.max(0, delayMs), MAX_PAUSE_MS) : DEFAULT_PAUSE_MS;
+}
+
+function withZone(date: string): string {
+  return date.replace(ISO_TIME_WITHOUT_ZONE, "$&Z").replace(HTTP_DATE_WITHOUT_ZONE, "$& GMT");
 }
 
 /** Returns undefined if the header is not a duration. */

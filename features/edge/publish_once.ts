@@ -6,6 +6,7 @@
 
 import { systemClock, systemRandom } from "../../core/clock.ts";
 import { encodeNew } from "../../core/encode.ts";
+import { BabelQueueError } from "../../core/errors.ts";
 import { sanitizeHeaders } from "../../core/headers.ts";
 import { assertWithinLimits, DEFAULT_LIMITS } from "../../core/limits.ts";
 import { warnOnceEach } from "../../core/portable.ts";
@@ -30,7 +31,7 @@ const warnNotPortable = /* @__PURE__ */ warnOnceEach(warn);
  * Warnings go to `console.warn`.
  *
  * @param transport A new transport. This call opens and closes it.
- * @param urn The URN that names the message's type.
+ * @param urn The URN that names the message's type. For a definition, use `BabelPublisher`.
  * @param data The payload, a JSON object.
  * @param options As for `BabelQueue.publish`. `queue` defaults to `default`, and `timeoutMs` to
  *   30,000.
@@ -54,6 +55,14 @@ export async function publishOnce(
   data: object,
   options: PublishOptions = {},
 ): Promise<string> {
+  if (typeof urn === "object" && urn !== null) {
+    // Its `urn` alone would skip the schema and the queue, and send marked fields in clear text.
+    throw new BabelQueueError(
+      "invalid_option",
+      "Cannot publish a message definition with publishOnce, which applies no schema or plugin: " +
+        "use BabelPublisher instead",
+    );
+  }
   const checkedOptions = checkOptions(options, PUBLISH_CHECKS);
   const { queue = "default", timeoutMs = 30_000, key, headers } = checkedOptions;
   if (checkedOptions.cancelable) throw cancelableUnsupportedError(queue, transport);

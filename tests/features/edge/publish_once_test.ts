@@ -8,15 +8,23 @@
  */
 
 import assert from "node:assert/strict";
-import { memory } from "@bq/core";
+import { defineMessage, memory } from "@bq/core";
 import { publishOnce } from "@bq/core/edge";
 import { type Outgoing, publishOnlyTransport, uncertainOutcome } from "@bq/core/transport";
+import { z } from "zod";
 import { text } from "../../fixtures/bytes.ts";
 import { URN, withClient } from "../../fixtures/client.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
 const { name, capabilities, policy } = memory();
 const TRANSPORT_FACTS = { name, capabilities, policy, subpath: "@bq/test/http" };
+
+test("publishOnce() refuses a message definition, and names BabelPublisher", async () => {
+  await assert.rejects(
+    publishOnce(memory(), defineMessage(URN, z.object({})) as never, {}),
+    { code: "invalid_option", message: /message definition.* use BabelPublisher instead$/ },
+  );
+});
 
 test("publishOnce() gives the transport the same message as publish()", async () => {
   const sent: (Omit<Outgoing, "body"> & { queue: string; body: string })[] = [];

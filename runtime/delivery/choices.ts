@@ -61,6 +61,8 @@ export interface Choices {
    * or a Service Bus session.
    */
   readonly retryKeepsOrder: boolean;
+  /** True if services usually read a shared topic, and so get types that they do not need. */
+  readonly sharesTopics: boolean;
   /** True if the broker cannot retry, so that the worker runs all attempts itself. */
   readonly retriesInPlace: boolean;
   /**
@@ -104,6 +106,7 @@ export function choicesOf(policy: SettlementPolicy): Choices {
     rateLimited: returnCounts ? (canDelay ? "delayOnce" : "keep") : canDelay ? "delay" : "requeue",
     isAlwaysOrdered: policy.retryDelay.kind === "tiers",
     retryKeepsOrder: returnCounts,
+    sharesTopics: staysSubscribed || (requeuesInPlace && leavesUnsettled),
     retriesInPlace: policy.retry === "impossible",
     isolation: requeuesInPlace ? "requeueAll" : "requeueSuspects",
     isolationAwaitsPolls: policy.pollsOutlast === true,

@@ -107,10 +107,14 @@ export class Reporter {
   }
 
   #reportUnknownUrn(subject: EventSubject): void {
-    const { hub, router } = this.#env;
+    const { hub, router, choices, options } = this.#env;
     const createHint = (): string => {
       const nearest = router.nearestUrn(subject.urn, subject.queue);
-      return nearest === undefined ? "" : `the most similar URN with a handler is '${nearest}'`;
+      const mayBeUnwanted = choices.sharesTopics && options.onUnknownUrn === undefined;
+      return [
+        nearest !== undefined && `the most similar URN with a handler is '${nearest}'`,
+        mayBeUnwanted && `to skip every type that has no handler, set 'onUnknownUrn' to "delete"`,
+      ].filter(Boolean).join("; ");
     };
     hub.emit(withLogHint({ level: "warn", type: "unknown_urn", ...subject }, createHint));
   }

@@ -34,6 +34,7 @@ const BASELINE: Choices = {
   rateLimited: "delay",
   isAlwaysOrdered: false,
   retryKeepsOrder: false,
+  sharesTopics: false,
   retriesInPlace: false,
   isolation: "requeueAll",
   isolationAwaitsPolls: false,
@@ -81,6 +82,7 @@ const BROKERS = [
     policy: PULSAR.policy,
     differences: {
       requeuesOnClose: true,
+      sharesTopics: true,
       resubscribe: "afterClose",
       turnedAway: "defer",
       crashCountSource: "beside",
@@ -91,6 +93,7 @@ const BROKERS = [
     policy: KAFKA.policy,
     differences: {
       pause: "stopPolling",
+      sharesTopics: true,
       requeueAwaitsReceives: false,
       maxPrefetch: 0,
       excessPrefetch: "run",

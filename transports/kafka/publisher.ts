@@ -58,6 +58,14 @@ const RECORD_OVERHEAD_BYTES = 80;
 const LEADER_TIMEOUT_MS = 10_000;
 const LEADER_RETRY_INTERVAL_MS = 500;
 
+/**
+ * A larger copy is compressed without a first try. A broker does not refuse a request above its
+ * `socket.request.max.bytes`, but cuts the connection, and the client then encodes it again and again.
+ */
+const MAX_UNCOMPRESSED_COPY_BYTES = 16 * 2 ** 20;
+
+const GZIP: WriteOptions = { compression: "gzip" };
+
 const CONFIRMED: PublishOutcome = Object.freeze({ status: "confirmed" });
 
 /** Records for one topic that share one outcome. Only the re-injector puts several in a write. */
@@ -170,7 +178,7 @@ export class Publisher {
    */
   async #attemptWrites(
     writes: readonly PendingWrite[],
-    options = this.#writeOptions,
+    options = this.#firstOptionsFor(writes),
   ): Promise<PendingWrite[]> {
     const batch = writes.filter(({ ended }) => !ended);
     if (batch.length === 0) return [];
@@ -208,7 +216,7 @@ export class Publisher {
         // One bad record makes the broker refuse its whole batch, so try each write by itself.
         writesAwaitingLeader.push(...await this.#attemptWrites([pending]));
       } else if (write.isCopy && !options.compression && isTooLarge(cause)) {
-        writesAwaitingLeader.push(...await this.#attemptWrites([pending], { compression: "gzip" }));
+        writesAwaitingLeader.push(...await this.#attemptWrites([pending], GZIP));
       } else if (canWaitingHelp && this.#clock.elapsed() < this.#ensureLeaderDeadline(write)) {
         // The publish may time out during the wait. `sent` then decides its outcome: uncertain if
         // true, and failed if false.
@@ -223,6 +231,13 @@ export class Publisher {
       }
     }
     return writesAwaitingLeader;
+  }
+
+  #firstOptionsFor(writes: readonly PendingWrite[]): WriteOptions {
+    const hasHugeCopy = writes.some(({ message }) =>
+      message.isCopy && estimateWriteBytes(message) > MAX_UNCOMPRESSED_COPY_BYTES
+    );
+    return hasHugeCopy && !this.#writeOptions.compression ? GZIP : this.#writeOptions;
   }
 
   /** Returns the write's deadline for finding a leader. The first call sets the deadline. */

@@ -78,6 +78,29 @@ test(
 );
 
 test(
+  "a record that unpacks past the broker's limit for a request is dead-lettered at the first try",
+  () =>
+    withGroupFixture(broker(), {}, async (group) => {
+      const queue = await group.newQueue(1);
+      const producer = await group.open({ compression: "gzip" });
+      // `socket.request.max.bytes` is 100 MiB, and `limits.maxBytes` 64 MiB.
+      const body = new TextEncoder().encode(
+        SAMPLE_BODY.replace('"id":7', `"pad":"${"x".repeat(101 * 2 ** 20)}"`),
+      );
+      assert.deepEqual(await producer.publish(queue, [{ body }]), [{ status: "confirmed" }]);
+      const { bq, seen } = group.client(queue, { deadLetter: true });
+      bq.handle(SAMPLE_URN, () => {});
+      const stop = group.startWorker(bq);
+      await seen.waitFor(() => seen.of("deadLettered").length + seen.of("writeFailed").length > 0);
+      await stop();
+
+      assert.deepEqual(seen.of("writeFailed"), []);
+      assert.deepEqual(seen.of("deadLettered").map(({ reason }) => reason), ["poison"]);
+    }),
+  { ignore },
+);
+
+test(
   "if a dead-letter record is too large for its topic, the original body is written instead",
   () =>
     withGroupFixture(broker(), {}, async (group) => {

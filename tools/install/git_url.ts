@@ -35,7 +35,9 @@ export async function checkGitUrl(
     if (!(megabytes < MAX_MEGABYTES)) {
       project.addProblem(`${megabytes} MB, limit ${MAX_MEGABYTES} MB`);
     }
+    // Users install only their own broker's client, so the types must hold without any client.
     if (installer === "npm") await project.checkTypes("typescript", []);
+    else await checkBunTypes(project);
 
     // No client is installed yet, so each transport that needs one must fail with an install hint.
     const installHints = CLIENTS.map(clientSpecifier).filter(Boolean).map((specifier) =>
@@ -53,16 +55,19 @@ export async function checkGitUrl(
     if (installer === "npm") await checkNestjsFromGitUrl(project);
     if (installer === "bun") {
       await checkBunCompile(project, installHints);
-      await checkBunTypes(project);
+      await checkBunTypesWithClients(project);
     }
   }
 }
 
 /**
  * Bun installs the TypeScript sources, so a user's type check reads them too. Checks that they pass
- * with the compiler options that `bun init` generates.
+ * with the compiler options that `bun init` generates, after installing `packages`.
+ *
+ * The types of a client that is not installed are `any`. If this check fails without clients, put
+ * `@ts-ignore` on the client's import, or annotate the value that is read from the client.
  */
-async function checkBunTypes(project: Project): Promise<void> {
+async function checkBunTypes(project: Project, packages: readonly string[] = []): Promise<void> {
   const compilerOptions = {
     lib: ["ESNext"],
     target: "ESNext",
@@ -79,10 +84,15 @@ async function checkBunTypes(project: Project): Promise<void> {
     noImplicitOverride: true,
   };
   project.write("tsconfig.json", JSON.stringify({ compilerOptions, files: ["main.ts"] }));
-  const clients = CLIENTS.flatMap((client) => clientSpecifier(client) ?? []);
-  await project.add("bun", ["@types/bun@1.4", "@platformatic/wasm-utils", ...clients]);
+  await project.add("bun", ["@types/bun@1.4", ...packages]);
   await project.expectOnPlatform("bun", ["check"]);
   await project.expectOnPlatform("node", [`${root}node_modules/typescript/bin/tsc`, "-p", "."]);
+}
+
+/** Checks the sources against the types of every client, and then against those of ioredis 5. */
+async function checkBunTypesWithClients(project: Project): Promise<void> {
+  const clients = CLIENTS.flatMap((client) => clientSpecifier(client) ?? []);
+  await checkBunTypes(project, ["@platformatic/wasm-utils", ...clients]);
   await project.add("bun", ["ioredis@5"]);
   await project.expectOnPlatform("bun", ["check"]);
 }

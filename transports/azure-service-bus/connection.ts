@@ -164,6 +164,7 @@ async function loadClientFactory(
   if ("client" in options) return () => options.client as SdkClient;
   const sdk = await importClient(
     "@azure/service-bus",
+    // @ts-ignore: the client is optional, so its types may be missing
     () => import("@azure/service-bus").catch(rethrow),
     "7.10",
   );

@@ -396,6 +396,7 @@ export async function dial(
 ): Promise<RabbitConnection> {
   const { default: amqp } = await importClient(
     "amqplib",
+    // @ts-ignore: the client is optional, so its types may be missing
     () => import("amqplib").catch(rethrow),
     "2",
   );

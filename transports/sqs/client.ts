@@ -183,6 +183,7 @@ type CommandClasses = Readonly<Record<string, new (input: object) => SdkCommand>
 export async function createClientAdapter(options: ClientSetup): Promise<ClientAdapter> {
   const sdk = await importClient(
     "@aws-sdk/client-sqs",
+    // @ts-ignore: the client is optional, so its types may be missing
     () => import("@aws-sdk/client-sqs").catch(rethrow),
     "3",
   );

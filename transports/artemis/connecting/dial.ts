@@ -98,6 +98,7 @@ export async function dial(
     : target.login;
   const { default: rhea } = await importClient(
     "rhea",
+    // @ts-ignore: the client is optional, so its types may be missing
     () => import("rhea").catch(rethrow),
     // The version to suggest installing if rhea is missing.
     "3.0",

@@ -38,6 +38,7 @@ export async function loadCodecs(): Promise<Codecs> {
   const { crc32c, lz4Compress, lz4Decompress, snappyCompress, snappyDecompress } =
     await importClient(
       "@platformatic/wasm-utils",
+      // @ts-ignore: the client is optional, so its types may be missing
       () => import("@platformatic/wasm-utils/bundled").catch(rethrow),
     );
   const lz4: Codec = { compress: lz4Compress, decompress: wrapErrors("lz4", lz4Decompress) };

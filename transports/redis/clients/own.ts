@@ -14,6 +14,7 @@ import {
   tlsFailure,
   type TransportContext,
 } from "@bq/core/transport";
+// @ts-ignore: the client is optional, so its types may be missing
 import type { RedisOptions as IoredisOptions } from "ioredis";
 import { isIP } from "node:net";
 import type { ClientWatcher, OwnClient, OwnClientFactory } from "../client.ts";
@@ -35,6 +36,7 @@ export type OwnSetup = Pick<
 /** Adds `protocol`, because a user may type-check this file against ioredis 5, which omits it. */
 type RedisOptions = IoredisOptions & { protocol?: 2 | 3 | undefined };
 type Context = Pick<TransportContext, "clock" | "emit">;
+// @ts-ignore: the client is optional, so its types may be missing
 type IoredisModule = Pick<typeof import("ioredis"), "Command" | "Redis">;
 
 const CONNECT_TIMEOUT_MS = 10_000;
@@ -67,6 +69,7 @@ const FIXED_OPTIONS: RedisOptions = {
  */
 export async function ownClients(setup: OwnSetup, context: Context): Promise<OwnClientFactory> {
   return new Clients(
+    // @ts-ignore: the client is optional, so its types may be missing
     await importClient("ioredis", () => import("ioredis").catch(rethrow), "6"),
     setup,
     context,
@@ -210,7 +213,7 @@ class Clients implements OwnClientFactory {
     });
     const { failoverDetector = true, sentinelMaxConnections = DEFAULT_MAX_SENTINELS } = options;
     return new Sentinels({
-      seeds: sentinels.map((sentinel) => addressOf(sentinel, 26379)),
+      seeds: sentinels.map((sentinel: object) => addressOf(sentinel, 26379)),
       name,
       discoversOthers: options.updateSentinels !== false,
       maxFollowed: failoverDetector ? sentinelMaxConnections : 0,

@@ -6,6 +6,7 @@
  */
 
 import { asError, type Clock, type Credentials } from "@bq/core/transport";
+// @ts-ignore: the client is optional, so its types may be missing
 import type { Redis } from "ioredis";
 import type { OwnClient, RedisArgument, RedisReply } from "../client.ts";
 import { isServerReply } from "../errors.ts";

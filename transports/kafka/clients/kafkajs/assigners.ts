@@ -12,6 +12,7 @@ import { encodeCounts, reportedCounts } from "../../groups/partition_counts.ts";
 import type { KafkajsCluster } from "./cluster.ts";
 
 /** The kafkajs codecs for the subscriptions and assignments that a group's members exchange. */
+// @ts-ignore: the client is optional, so its types may be missing
 export type MemberFormats = typeof import("kafkajs").AssignerProtocol;
 
 const DEFAULT_FIELDS = { version: 0, userData: Buffer.alloc(0) };

@@ -9,7 +9,9 @@ import type { Buffer } from "node:buffer";
 import { COMPRESSIONS, loadCodecs } from "../../records/codecs.ts";
 
 /** Returns kafkajs's default export, because its named exports are incomplete on some platforms. */
+// @ts-ignore: the client is optional, so its types may be missing
 export async function loadKafkajs(): Promise<typeof import("kafkajs")> {
+  // @ts-ignore: the client is optional, so its types may be missing
   return (await importClient("kafkajs", () => import("kafkajs").catch(rethrow), "2.2")).default;
 }
 

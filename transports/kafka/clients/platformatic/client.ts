@@ -14,6 +14,7 @@ import {
   type TlsOptions,
   withTimeout,
 } from "@bq/core/transport";
+// @ts-ignore: the client is optional, so its types may be missing
 import type { Admin, ClusterMetadata, Producer } from "@platformatic/kafka";
 import { Buffer } from "node:buffer";
 import type {
@@ -57,6 +58,7 @@ import {
   watchWrites,
   writtenPartitions,
 } from "./internals.ts";
+import type { ResourceConfigs, TopicCommits, TopicOffsets } from "./responses.ts";
 import { replicationFactorOf } from "../replication.ts";
 
 /**
@@ -166,7 +168,7 @@ class Platformatic implements KafkaClient {
       if (batch.messages.length > 0) {
         // `acks: -1` waits for all in-sync replicas.
         await producer.send({ messages: batch.messages, acks: -1, ...codecOption } as never).catch(
-          (error) => {
+          (error: unknown) => {
             // Even if the error reports a refusal, a record may have been stored: an earlier
             // attempt may have succeeded, or the refusal may concern another partition. Such
             // records get an `InDoubtError`.
@@ -291,7 +293,9 @@ class Platformatic implements KafkaClient {
     if (ledPartitions.length === 0) return [];
     const fetchOffsetsAt = async (timestamp: bigint): Promise<Map<number, bigint>> => {
       const partitions = ledPartitions.map((partitionIndex) => ({ partitionIndex, timestamp }));
-      const responses = await admin.listOffsets({ topics: [{ name: topic, partitions }] });
+      const responses: readonly TopicOffsets[] = await admin.listOffsets({
+        topics: [{ name: topic, partitions }],
+      });
       // The result has one entry per node.
       return new Map(
         responses.flatMap(({ partitions }) =>
@@ -319,7 +323,8 @@ class Platformatic implements KafkaClient {
   async commits(groupId: string, topic: string): Promise<readonly PartitionCommit[]> {
     const admin = await this.#getAdmin();
     const [group] = await admin.listConsumerGroupOffsets({ groups: [groupId] });
-    const partitions = group?.topics.find(({ name }) => name === topic)?.partitions ?? [];
+    const topics: readonly TopicCommits[] = group?.topics ?? [];
+    const partitions = topics.find(({ name }) => name === topic)?.partitions ?? [];
     return partitions
       .filter(({ committedOffset }) => committedOffset >= 0n)
       .map(({ partitionIndex: partition, committedOffset: offset, metadata }) => ({
@@ -374,7 +379,7 @@ class Platformatic implements KafkaClient {
       resourceType: TOPIC_RESOURCE_TYPE,
       resourceName,
     }));
-    const results = await admin.describeConfigs({ resources } as never);
+    const results: readonly ResourceConfigs[] = await admin.describeConfigs({ resources } as never);
     return new Map(results.map(({ resourceName, configs }) => [
       resourceName,
       new Map(configs.map(({ name, value }) => [name, value ?? ""])),
@@ -389,7 +394,9 @@ class Platformatic implements KafkaClient {
   async brokerSetting(brokerId: number, name: string): Promise<string | undefined> {
     const admin = await this.#getAdmin();
     const resources = [{ resourceType: BROKER_RESOURCE_TYPE, resourceName: `${brokerId}` }];
-    const [result] = await admin.describeConfigs({ resources } as never);
+    const [result]: readonly ResourceConfigs[] = await admin.describeConfigs(
+      { resources } as never,
+    );
     return result?.configs.find((setting) => setting.name === name)?.value ?? undefined;
   }
 
@@ -402,7 +409,7 @@ class Platformatic implements KafkaClient {
         partitions,
         replicas,
         configs: Object.entries(configs).map(([name, value]) => ({ name, value })),
-      }).catch((error) => {
+      }).catch((error: unknown) => {
         // Another process may have created the topic since the caller found it missing.
         if (!isExistingTopic(error)) throw error;
       });

@@ -10,6 +10,7 @@
  */
 
 import { sleep, withTimeout } from "@bq/core/transport";
+// @ts-ignore: the client is optional, so its types may be missing
 import type { ClusterMetadata as Metadata, Consumer } from "@platformatic/kafka";
 import { Buffer } from "node:buffer";
 import type {
@@ -36,6 +37,7 @@ import {
   load,
   tolerateOtherTopics,
 } from "./internals.ts";
+import type { FetchResponse, HeartbeatStall } from "./responses.ts";
 
 const RETRY_INTERVAL_MS = 200;
 /** Maximum wait of a fetch while a partition is paused, because that partition may resume soon. */
@@ -127,7 +129,7 @@ export class PlatformaticMember implements KafkaConsumer {
     member.on("error" as never, (() => void this.#rejoin()) as never);
     // The library keeps using a coordinator that has left the cluster. Only a new member looks up
     // the next coordinator, so fail and let the transport start one.
-    member.on("consumer:heartbeat:stalled", ({ stalledFor }) => {
+    member.on("consumer:heartbeat:stalled", ({ stalledFor }: HeartbeatStall) => {
       this.#fail(new Error(`no heartbeat was acknowledged for ${stalledFor} ms`));
     });
     for (const topic of topics) {
@@ -426,7 +428,7 @@ export class PlatformaticMember implements KafkaConsumer {
     const topicsById = new Map(
       topics.map((topic) => [metadata.topics.get(topic)?.id ?? "", topic]),
     );
-    const response = await this.#fetcher!.fetch({
+    const response: FetchResponse = await this.#fetcher!.fetch({
       node,
       maxWaitTime: isAnyPaused ? Math.min(maxWaitMs, MAX_WAIT_WHILE_PAUSED_MS) : maxWaitMs,
       minBytes: 1,

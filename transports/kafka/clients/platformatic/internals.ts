@@ -11,6 +11,7 @@
  */
 
 import { ConnectionError, importClient, rethrow } from "@bq/core/transport";
+// @ts-ignore: the client is optional, so its types may be missing
 import type { Admin, Consumer, Producer, Reader, Writer } from "@platformatic/kafka";
 import type { Buffer } from "node:buffer";
 import type {
@@ -28,6 +29,7 @@ import { peekBatches, type RawRecords, splitFetch } from "../../records/batches.
 import { loadCodecs } from "../../records/codecs.ts";
 import { readFromLeader } from "../leader_read.ts";
 import { type HostChooser, HostOrder } from "./host_order.ts";
+import type { DescribedMember } from "./responses.ts";
 
 /** The library version that the patches are tested with. */
 const TESTED_MAJOR = "2";
@@ -38,12 +40,14 @@ const NOT_LEADER = 6;
 /** The `apiId` of the error for a topic that does not exist. */
 const UNKNOWN_TOPIC = "UNKNOWN_TOPIC_OR_PARTITION";
 
+// @ts-ignore: the client is optional, so its types may be missing
 export type PlatformaticModule = typeof import("@platformatic/kafka");
 
 /** Imports the library, and checks that it has the internals that this file uses. */
 export async function load(): Promise<PlatformaticModule> {
   const name = "@platformatic/kafka";
   return assertInternals(
+    // @ts-ignore: the client is optional, so its types may be missing
     await importClient(name, () => import("@platformatic/kafka").catch(rethrow), TESTED_MINOR),
   );
 }
@@ -160,7 +164,7 @@ export async function newProtocolMembers(
   groupId: string,
 ): Promise<readonly GroupMember[]> {
   const { consumerGroupDescribeV0: { api }, kGetConnection } = await load();
-  const apis = await admin.listApis();
+  const apis: readonly { readonly apiKey: number }[] = await admin.listApis();
   if (!apis.some(({ apiKey }) => apiKey === api.key)) return [];
   // Key type 0 means that the key is a group id.
   const [coordinator] = await admin.findCoordinator({ keyType: 0, keys: [groupId] });
@@ -172,7 +176,8 @@ export async function newProtocolMembers(
   });
   try {
     const { groups } = await api.async(connection, [groupId], false);
-    return (groups[0]?.members ?? []).map(({ clientId, subscribedTopicNames, assignment }) => {
+    const members: readonly DescribedMember[] = groups[0]?.members ?? [];
+    return members.map(({ clientId, subscribedTopicNames, assignment }) => {
       const assigned = assignment.topicPartitions.map(({ topicName }) => topicName);
       return { clientId, topics: [...new Set([...subscribedTopicNames, ...assigned])] };
     });
@@ -312,9 +317,11 @@ export function addJoinUserData(
 ): void {
   wrapRequest(module, consumer, "JoinGroup", (api) => (connection, ...args) => {
     // Version 0 of the subscription. `false` turns off the compact format and tagged fields.
+    const appendTopic = (writer: Writer, topic: string): void =>
+      void writer.appendString(topic, false);
     const { buffer } = module.Writer.create()
       .appendInt16(0)
-      .appendArray([...topics], (writer, topic) => writer.appendString(topic, false), false, false)
+      .appendArray([...topics], appendTopic, false, false)
       .appendBytes(getUserData(), false);
     // The only array among the arguments lists the assignment protocols. Each has a subscription.
     for (const protocol of args.find(Array.isArray) as { metadata: Buffer }[]) {

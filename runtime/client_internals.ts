@@ -9,6 +9,7 @@ import { assertPushable } from "./api/flow_options.ts";
 import type { ClientInternals } from "./api/internals.ts";
 import { checkRetryOptions } from "./api/options.ts";
 import { retryDelayMs } from "./api/retry.ts";
+import { resolveRunOptions } from "./api/run_options.ts";
 import { summarizeQueues } from "./api/summary.ts";
 import type { ClientParts } from "./client_parts.ts";
 import { deadLetterQueueOf } from "./delivery/dead_letters.ts";
@@ -37,6 +38,7 @@ export function createInternals(parts: ClientParts, registration: Registration):
     definedQueues: () => router.queuesOfDefinitions,
     summary: () => ({
       ...summarizeQueues(router.routes, parts.schedules.values(), queue, parts.sourceOf),
+      workersOf: (runOptions) => resolveRunOptions(runOptions, options, transport)[1],
       hasListener: parts.hub.hasListener,
       shutdownTimeoutMs: options.shutdownTimeoutMs,
     }),

@@ -115,7 +115,11 @@ class WorkerProcess {
       announceRun(this.#followSignals(undefined, undefined), this.#bq);
       return await this.#consume(runOptions);
     }
-    if (threads !== undefined) this.#assertCanStartThreads();
+    if (threads !== undefined) {
+      this.#assertCanStartThreads();
+      // Without `count`, refuse even on one core, so that the result is the same on every machine.
+      if (threads.count !== 1) this.#assertThreadsKeepOrder(runOptions);
+    }
     const stopSignal = this.#followSignals(signal, forceSignal);
 
     this.#probeServer = probes && new ProbeServer();
@@ -165,12 +169,15 @@ class WorkerProcess {
   }
 
   async #consume(options: RunOptions): Promise<void> {
-    const { queues } = this.#summary;
     const { stop: signal, force: forceSignal, requested } = this.#shutdown;
     // Without handlers, `run` would drop every message as an unknown URN.
-    if (queues.length === 0) return void await requested;
-    const defaults = (options.queue ?? options.priority) === undefined ? { queues } : {};
-    await this.#bq.run({ ...defaults, ...options, signal, forceSignal });
+    if (this.#summary.queues.length === 0) return void await requested;
+    await this.#bq.run({ ...this.#withDefaultQueues(options), signal, forceSignal });
+  }
+
+  #withDefaultQueues(options: RunOptions): RunOptions {
+    if ((options.queue ?? options.priority) !== undefined) return options;
+    return { queues: this.#summary.queues, ...options };
   }
 
   /** Connects, however long an outage lasts. A fatal error stops the worker. It never rejects. */
@@ -200,6 +207,26 @@ class WorkerProcess {
     if (starterOfThread() !== undefined) {
       refuseToRun("this module already runs under runThreads(), so omit 'threads'");
     }
+  }
+
+  /**
+   * Refuses `perKey: 1` on a broker that orders only whole queues: Redis, RabbitMQ or Artemis. Each
+   * thread is a separate consumer, so the broker would spread one key's messages over the threads.
+   */
+  #assertThreadsKeepOrder(options: RunOptions): void {
+    const { name, capabilities, policy } = this.#bq.transport;
+    // RabbitMQ's policy has no look-ahead exactly if the queues declare a single active consumer.
+    const hasSingleActiveConsumer = name === "rabbitmq" && policy.maxLookAhead === undefined;
+    if (capabilities.order !== "queue" || hasSingleActiveConsumer) return;
+    // A shared cap is meant for several consumers, and promises no order.
+    const ordered = this.#summary.workersOf(this.#withDefaultQueues(options))
+      .find(({ flow }) => flow.byKey?.perKey === 1 && flow.shared === undefined);
+    if (ordered === undefined) return;
+    refuseToRun(
+      `the queue '${ordered.queue}' has 'perKey: 1', but each thread consumes on its own, so one ` +
+        "key's messages would run out of order. Run that queue without 'threads'. If you need " +
+        "only a cap for each key, set 'perKey: 2' or 'shared.perKey' instead",
+    );
   }
 
   #startThreads({ module, count }: NonNullable<RunWorkerOptions["threads"]>): Threads {

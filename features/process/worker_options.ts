@@ -79,7 +79,8 @@ export interface RunWorkerOptions extends RunOptions {
   readonly services?: readonly WorkerService[] | undefined;
   /**
    * Runs the handlers on several threads. Each thread runs the whole module, with its own client.
-   * The probes and the services stay on the main thread.
+   * The probes and the services stay on the main thread. On Redis, RabbitMQ and Artemis, threads
+   * cannot keep a key's messages in order, so a queue with `perKey: 1` is refused.
    *
    * After a stop, a thread has `shutdownTimeoutMs` plus 5 s to exit, or 2 s after a second signal,
    * even during its cleanup. A thread whose top level does not await the worker is terminated 2 s

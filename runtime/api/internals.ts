@@ -15,6 +15,7 @@ import type { HandleOptions } from "./router.ts";
 import type { BabelQueueEvent } from "./events.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions, SendOptions } from "./publish_options.ts";
+import type { RunOptions, WorkerOptions } from "./run_options.ts";
 
 /** A message whose body is already encoded. */
 export interface EncodedMessage {
@@ -123,6 +124,12 @@ export interface ClientInternals {
     scheduleWarnings(
       priority: readonly string[] | Readonly<Record<string, number>> | undefined,
     ): readonly BabelQueueEvent[];
+    /**
+     * Returns the options that `run` would give each queue's worker, without starting one.
+     *
+     * @throws {BabelQueueError} `invalid_option`.
+     */
+    workersOf(options: RunOptions): readonly WorkerOptions[];
     /** True if the application receives the events, through `onEvent` or `events()`. */
     readonly hasListener: boolean;
     /** The client's option of that name. */

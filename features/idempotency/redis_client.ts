@@ -60,6 +60,33 @@ export function hasOneServer(client: RedisStoreClient): boolean {
   return isPlainClient(client, SINGLE_SERVER_CLIENT);
 }
 
+/** The members that show whether a client applies its `keyPrefix`. Some are undocumented. */
+interface PrefixingClient {
+  /** Where node-redis keeps the `keyPrefix` of a client, pool, cluster or Sentinel client. */
+  readonly _keyPrefix?: { readonly length: number };
+  /** Where ioredis and iovalkey keep it. */
+  readonly options?: { readonly keyPrefix?: string };
+  pipeline?(): {
+    readonly _queue?: readonly { getKeys?(): readonly unknown[] }[];
+    call?(name: string, key: string): unknown;
+  };
+}
+
+/**
+ * Returns true if the client has a `keyPrefix`, but does not apply it to the commands of
+ * `createCommandSender`. node-redis never prefixes raw commands. iovalkey, and ioredis before 5.9,
+ * find no keys in a command whose name is in upper case, even with auto-pipelining.
+ */
+export function ignoresKeyPrefix(storeClient: RedisStoreClient): boolean {
+  const client = storeClient as PrefixingClient;
+  if (client._keyPrefix?.length) return true;
+  if (!client.options?.keyPrefix) return false;
+  // This pipeline is never sent. It only shows how the client builds a command.
+  const pipeline = client.pipeline?.();
+  pipeline?.call?.("GET", "key");
+  return pipeline?._queue?.[0]?.getKeys?.().length === 0;
+}
+
 /**
  * Detects the client's library, and returns a function that sends a command through the client.
  *

@@ -7,6 +7,7 @@
  */
 
 import { isBytes } from "../../core/bytes.ts";
+import { BabelQueueError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { checkOptions, namePart } from "../../internal/util/option_checks.ts";
 import { FullServerWarning } from "./full_server.ts";
@@ -21,6 +22,7 @@ import {
 import {
   createCommandSender,
   hasOneServer,
+  ignoresKeyPrefix,
   parseInteger,
   type RedisStoreClient,
 } from "./redis_client.ts";
@@ -31,6 +33,8 @@ import { EXACT, idOfVersion, versionedStores } from "./versions.ts";
 export interface RedisStoreOptions {
   /**
    * The prefix of the store's keys. Services that handle the same messages each need their own.
+   * Required if the client has a `keyPrefix` that it does not apply to the store's keys, as with
+   * iovalkey and node-redis.
    *
    * @default {"bq:idemp:"}
    */
@@ -92,7 +96,8 @@ return 1`;
  * @param client The client, or a function that sends a command. The store never closes it.
  * @param options How keys are named.
  * @returns The store.
- * @throws {BabelQueueError} `invalid_option` for an unsupported client or an invalid option.
+ * @throws {BabelQueueError} `invalid_option` for an unsupported client or an invalid option, or if
+ *   the client would ignore its `keyPrefix` and `prefix` is not set.
  *
  * @example A store over ioredis
  * ```ts ignore
@@ -108,7 +113,7 @@ export function redisStore(
   options: RedisStoreOptions = {},
 ): ClaimingStore {
   const send = createCommandSender(client);
-  const { prefix = DEFAULT_PREFIX } = checkOptions(options, { prefix: namePart });
+  const prefix = checkOptions(options, { prefix: namePart }).prefix ?? defaultPrefixFor(client);
   const batches = new RedisBatches(send, () => hasOneServer(client));
   const fullServerWarning = new FullServerWarning();
   const toKey = async (id: string): Promise<string> => prefix + await storedId(id, MAX_ID_BYTES);
@@ -184,6 +189,21 @@ export function redisStore(
   };
   versionedStores.add(store);
   return store;
+}
+
+/**
+ * Returns the default prefix, unless the client's own `keyPrefix` would be ignored. The store cannot
+ * add that prefix itself, because it would then no longer find the ids that it has already stored.
+ */
+function defaultPrefixFor(client: RedisStoreClient): string {
+  if (!ignoresKeyPrefix(client)) return DEFAULT_PREFIX;
+  throw new BabelQueueError(
+    "invalid_option",
+    "Cannot use this Redis client: it does not apply its 'keyPrefix' to the store's keys, so " +
+      "environments that share the server would skip each other's messages. To keep the handled " +
+      `ids, pass { prefix: "${DEFAULT_PREFIX}" } to redisStore(). Give each other environment a ` +
+      "different 'prefix'",
+  );
 }
 
 function formatMs(ms: number): string {

@@ -30,12 +30,17 @@ import {
  * The thread's entry point, which imports the user's module. Platforms differ in how they report a
  * module that throws, so this script reports errors itself. It leaves uncaught exceptions to the
  * module if the module has its own listener.
+ *
+ * After a crash, the thread exits by itself. On Bun and Node its output passes through the main
+ * thread, and `terminate` would discard the last lines. The error is reported first, because an
+ * `exit` listener may throw another one.
  */
 const BOOTSTRAP_SCRIPT = `
 const { parentPort, workerData } = process.getBuiltinModule("node:worker_threads");
 const failed = (thrown) => {
   const { name = "Error", message = String(thrown), stack, code, fatal } = Object(thrown);
   parentPort.postMessage({ is: "failed", error: { name, message, stack, code, fatal: fatal === true } });
+  process.exit(1);
 };
 process.on("uncaughtException", (thrown) => process.listenerCount("uncaughtException") > 1 || failed(thrown));
 import(workerData.${MODULE_KEY}).then(() => parentPort.postMessage({ is: "loaded" }), failed);`;
@@ -50,7 +55,7 @@ const PERMANENT_ERROR_CODES: readonly unknown[] = [
 /** The restart backoff is reset if the thread ran at least this long before it crashed. */
 const BACKOFF_RESET_MS = 60_000;
 
-/** How long a thread may take to exit by itself after its work is done, or after a forced stop. */
+/** How long a thread may take to exit by itself after its work is done, a crash or a forced stop. */
 const EXIT_GRACE_MS = 2_000;
 
 /** How long a thread of `runWorker` may take to call it, after its top level has finished. */
@@ -160,12 +165,15 @@ export class Thread {
       ToThread
     >;
     this.#native = native;
-    const { promise: outcome, resolve: end } = Promise.withResolvers<SerializedError | undefined>();
+    const { promise: outcome, resolve } = Promise.withResolvers<SerializedError | undefined>();
+    // The first error that the thread reports is the outcome, however the thread then ends.
+    let reportedError: SerializedError | undefined;
+    const end = (error: SerializedError | undefined): void => resolve(reportedError ?? error);
     const timerCancellers: (() => void)[] = [];
     // Resolving `outcome` makes the code at the end of this method terminate the native thread.
     const terminateAfter = (delayMs: number, isTimeout: boolean): () => void => {
       const cancel = setUnrefTimeout(delayMs, () => {
-        if (isTimeout) this.#setup.onStopTimeout();
+        if (isTimeout && reportedError === undefined) this.#setup.onStopTimeout();
         end(undefined);
       });
       timerCancellers.push(cancel);
@@ -205,7 +213,10 @@ export class Thread {
     native.on("message", (message) => {
       // Ignore late messages from a native thread that has already ended or been terminated.
       if (native !== this.#native) return;
-      if (message.is === "failed") return end(message.error);
+      if (message.is === "failed") {
+        reportedError ??= message.error;
+        return void terminateAfter(EXIT_GRACE_MS, false);
+      }
       isListening ||= message.is === "listening";
       hasTopLevelFinished ||= message.is === "loaded";
       if (message.is === "listening") forwardStop();

@@ -3,7 +3,8 @@
  * message's type.
  *
  * - A thread sends `listening` once it can receive stop requests, and `loaded` when its module's
- *   top level has finished. It sends `failed` if the module throws or an exception goes uncaught.
+ *   top level has finished. If the module throws or an exception goes uncaught, the thread sends
+ *   `failed` and exits.
  * - While its clients run, a thread regularly sends a `report`.
  * - The parent sends `stop` for a graceful shutdown, and `force` for an immediate one.
  * - The parent queries a queue with `size`, `overdue` (timer age) or `late` (late schedules). The

@@ -34,6 +34,12 @@ export class FakePort<In, Out> extends EventEmitter {
 export class FakeWorker extends FakePort<FromThread, ToThread> {
   isTerminated = false;
 
+  /** Like a real thread, it exits after it has sent `failed`. To prevent that, use `emit`. */
+  override deliver(...messages: FromThread[]): void {
+    super.deliver(...messages);
+    if (messages.some(({ is }) => is === "failed")) this.emit("exit", 1);
+  }
+
   terminate(): Promise<void> {
     this.isTerminated = true;
     return Promise.resolve();

@@ -19,7 +19,7 @@ import { type FakeProcess, outcomeOf, reportWith, withFakeProcess } from "./fake
 const LISTENING = { is: "listening" } as const;
 const LOADED = { is: "loaded" } as const;
 const STOP_TIMEOUT_MS = 35_000;
-/** The time that a thread has to exit by itself, after its work is done or a forced stop. */
+/** The time that a thread has to exit by itself, after its work is done, a crash or a forced stop. */
 const EXIT_GRACE_MS = 2_000;
 /** The time that a thread of `runWorker` has to start its worker, after `LOADED`. */
 const LATE_START_MS = 30_000;
@@ -215,7 +215,8 @@ for (
       const { worker, seen } = startThread(process);
       worker.deliver(reportWith());
 
-      worker.emit(event, value);
+      if (event === "message") worker.deliver(value as FromThread);
+      else worker.emit(event, value);
       // The first backoff is at most 100 ms.
       await process.clock.advance(100);
 
@@ -236,6 +237,34 @@ for (const code of ["invalid_option", "duplicate_handler", "unsupported"]) {
       assert.equal(Object(run.error).code, code);
     }));
 }
+
+test("a crashed thread that does not exit is terminated after 2 s, with its first error", () =>
+  withFakeProcess(async (process) => {
+    const { worker, seen } = startThread(process);
+    worker.deliver(reportWith());
+
+    worker.emit("message", crashWith());
+    worker.emit("message", crashWith({ message: "an exit listener has thrown" }));
+    await process.clock.advance(EXIT_GRACE_MS - 1);
+    assert.equal(worker.isTerminated, false);
+
+    await process.clock.advance(1);
+    assert.equal(worker.isTerminated, true);
+    assert.deepEqual(seen.crashes, ["a slip"]);
+  }));
+
+test("a stop that times out while a crashed thread exits reports only the crash", () =>
+  withFakeProcess(async (process) => {
+    const { worker, run, seen, stop } = startThread(process);
+    stop.abort();
+    await process.clock.advance(STOP_TIMEOUT_MS - 1);
+
+    worker.emit("message", crashWith());
+    await process.clock.advance(1);
+
+    assert.equal(run.error?.message, "a slip");
+    assert.equal(seen.stopTimeouts, 0);
+  }));
 
 test("a crash during a stop rejects, and announces no restart", () =>
   withFakeProcess(async (process) => {

@@ -103,13 +103,15 @@ export function decodeBody(queue: string, body: Uint8Array): string {
 }
 
 /**
- * Escapes U+FFFE and U+FFFF in the body of a dead letter. JSON allows them in a string, such as an
- * error message, but SQS does not. JSON already escapes the other characters that SQS forbids.
+ * Escapes U+FFFE and U+FFFF in a JSON body. JSON allows them in a string, and text from a PDF often
+ * has them, but SQS does not. JSON already escapes the other characters that SQS forbids.
  */
-export function escapeDeadLetterBody(record: Uint8Array): Uint8Array {
-  const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(record);
+export function escapeNoncharacters(json: Uint8Array): Uint8Array {
+  // In UTF-8, both characters begin with this byte. Most bodies do not have it.
+  if (!json.includes(0xef)) return json;
+  const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(json);
   const escaped = text.replace(/[\ufffe\uffff]/g, unicodeEscape);
-  return escaped === text ? record : utf8Encoder.encode(escaped);
+  return escaped === text ? json : utf8Encoder.encode(escaped);
 }
 
 export interface BuiltAttributes {

@@ -36,7 +36,7 @@ import { chooseFifoIds, isFifo, tenantOf } from "./publishing/fifo.ts";
 import {
   buildAttributes,
   decodeBody,
-  escapeDeadLetterBody,
+  escapeNoncharacters,
   oversizedOutcome,
   sizeOfMessage,
   type SqsOutgoing,
@@ -152,14 +152,14 @@ export class Publisher {
   ): Required<Pick<SendEntry, "fields" | "bytes">> {
     const { outgoing, native, traceHeader } = message;
     const { canonical, recordOf, verbatim, delayMs = 0 } = outgoing;
-    // `recordOf` is set on a dead letter, whose error text may have characters that SQS forbids. A
-    // `verbatim` message is an exact copy of another, so its bytes must not change.
-    const needsEscaping = recordOf !== undefined && !verbatim;
-    const body = needsEscaping ? escapeDeadLetterBody(outgoing.body) : outgoing.body;
-    const MessageBody = decodeBody(queue, body);
     // The projection is the set of body fields, such as the trace id, that are also sent as
     // attributes. If this library encoded the body (`canonical`), their positions are known.
-    const projection = projectionOf(body, canonical);
+    const projection = projectionOf(outgoing.body, canonical);
+    // An envelope or a dead letter (`recordOf`) is JSON, so an escape does not change its meaning.
+    // A `verbatim` message is an exact copy of another, so its bytes must not change.
+    const canEscape = (projection !== null || recordOf !== undefined) && !verbatim;
+    const body = canEscape ? escapeNoncharacters(outgoing.body) : outgoing.body;
+    const MessageBody = decodeBody(queue, body);
     const { attributes, droppedHeaders } = buildAttributes(outgoing, projection, native);
     const bytes = sizeOfMessage(body, attributes);
     if (droppedHeaders.length > 0) this.#warnOfDroppedHeaders(queue, droppedHeaders);

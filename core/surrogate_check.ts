@@ -27,7 +27,8 @@ export function checkLoneSurrogates(
     throw new BabelQueueError(
       "invalid_data",
       `Cannot encode ${pointer.toWellFormed()}: it contains a lone surrogate (such as half of an ` +
-        "emoji cut by slice()), which other SDKs reject; repair the text with toWellFormed()",
+        "emoji cut by slice()), which other SDKs and Redis's zset layout reject; repair the text " +
+        "with toWellFormed()",
     );
   }
   if (pointer !== undefined || !traceId.isWellFormed()) warnNotPortable("surrogate", envelope.job);

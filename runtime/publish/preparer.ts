@@ -58,6 +58,16 @@ export interface PreparerEnvironment {
   readonly router?: Pick<Router, "definitionOf">;
 }
 
+/** Describes a store that receives a message in place of the transport, such as an outbox. */
+export interface StoreTraits {
+  /**
+   * True to warn of a lone surrogate instead of refusing it. Jobs set this, because only this
+   * library runs them, and their parts often cut a text into pieces. It has no effect where a
+   * lone surrogate makes a body poison, as on Redis's zset layout.
+   */
+  readonly allowsLoneSurrogate?: boolean;
+}
+
 /** Encodes and checks the messages of one client. It sends nothing. */
 export class Preparer {
   /** The client's plugins, including those that take no part in a publish. */
@@ -237,17 +247,31 @@ export class Preparer {
    * Returns a new message, or throws if a worker would not accept its body or the broker would not
    * carry its headers. It must run after the plugins, which may change the body or add headers.
    *
-   * @param allowsLoneSurrogate True to warn of a lone surrogate instead of refusing it.
+   * @param store Set if a store receives the message in place of the transport.
    */
-  checkNew(message: Prepared, allowsLoneSurrogate?: boolean): Prepared {
-    const { queue, outgoing: { body, headers } } = message;
-    assertWithinLimits(queue, body, this.#limits);
+  checkNew(message: Prepared, store?: StoreTraits): Prepared {
+    const { queue, outgoing } = message;
+    assertWithinLimits(queue, outgoing.body, this.#limits);
     if (message.mayHaveLoneSurrogate) {
-      checkLoneSurrogates(body, this.#warnings.warnNotPortable, allowsLoneSurrogate);
+      const isAllowed = store?.allowsLoneSurrogate && !this.#env.transport.policy.poisonBeyondData;
+      checkLoneSurrogates(outgoing.body, this.#warnings.warnNotPortable, isAllowed);
     }
-    assertKeyAndHeadersFit(message.outgoing);
-    if (headers) this.#env.transport.checkHeaders?.(queue, headers);
+    this.#checkKeyAndHeaders(queue, outgoing, store !== undefined);
     return message;
+  }
+
+  /**
+   * Throws if the key or the headers are too large, or if the broker would not carry them. The
+   * transport checks the key here only for a message that is sent later, when no caller can see a
+   * refusal. A direct send refuses the key itself, which spares the other messages of its batch.
+   */
+  #checkKeyAndHeaders(queue: string, outgoing: Publishable, isStored: boolean): void {
+    assertKeyAndHeadersFit(outgoing);
+    const { headers, delayMs, cancelId } = outgoing;
+    const isSentLater = isStored || delayMs !== undefined || cancelId !== undefined;
+    const key = isSentLater ? outgoing.key : undefined;
+    if (headers === undefined && key === undefined) return;
+    this.#env.transport.checkHeaders?.(queue, headers ?? {}, key);
   }
 
   /** Like `checkNew`, but the error names the index of the message. */
@@ -268,16 +292,15 @@ export class Preparer {
     assertNameFits("queue name", queue);
     assertNoTimestamp(options, this.#env.clock);
     const outgoing = this.#createOutgoing(queue, copyBytes(body), options);
-    assertKeyAndHeadersFit(outgoing);
-    if (outgoing.headers) this.#env.transport.checkHeaders?.(queue, outgoing.headers);
+    this.#checkKeyAndHeaders(queue, outgoing, false);
     return outgoing;
   }
 
   /** Returns a message as the plugins have left it, and applies `checkNew` to it. */
-  prepareAfterPlugins(message: PublishMessage, allowsLoneSurrogate?: boolean): Prepared {
+  prepareAfterPlugins(message: PublishMessage, store?: StoreTraits): Prepared {
     return this.checkNew(
       message.toPrepared(this.#createOutgoing.bind(this), this.#warnings.warnNotPortable),
-      allowsLoneSurrogate,
+      store,
     );
   }
 

@@ -30,7 +30,7 @@ import type { EventHub } from "../api/events.ts";
 import type { EncodedMessage, NewMessage } from "../api/internals.ts";
 import { type MessageDefinition, queueOf } from "../api/message.ts";
 import { activePlugins, type Plugin } from "../api/plugin.ts";
-import { Preparer, type PreparerEnvironment } from "./preparer.ts";
+import { Preparer, type PreparerEnvironment, type StoreTraits } from "./preparer.ts";
 import { PublishDeadline } from "./publish_deadline.ts";
 import {
   asPublishError,
@@ -84,15 +84,10 @@ const MAX_CLOSE_WAIT_MS = 5_000;
  * - "unsent", when no message is needed, as for a job that exists already. The caller still gets a
  *   success, and plugins can see that nothing went out.
  */
-export interface StoreWrite {
+export interface StoreWrite extends StoreTraits {
   (message: NewMessage): Promise<void | "unsent" | "send">;
   /** True for a write to a database. Marked fields then need encryption even on `memory()`. */
   readonly leavesProcess?: boolean;
-  /**
-   * True to warn of a lone surrogate instead of refusing it. Jobs set this, because only this
-   * library runs them, and their parts often cut a text into pieces.
-   */
-  readonly allowsLoneSurrogate?: boolean;
 }
 
 export interface PublisherEnvironment extends PreparerEnvironment {
@@ -161,10 +156,7 @@ export class Publisher {
         if (result!.status !== "confirmed") throw result!.error;
         return result!.id;
       }
-      const { queue, outgoing, id } = this.#preparer.checkNew(
-        encoded,
-        writeToStore?.allowsLoneSurrogate,
-      );
+      const { queue, outgoing, id } = this.#preparer.checkNew(encoded, writeToStore);
       if (writeToStore && await store(writeToStore, encoded, encoded) !== "send") return id;
       const outcomes = await this.#send(queue, [outgoing], deadline);
       throwUnlessConfirmed(outcomes[0]!, queue);
@@ -265,7 +257,7 @@ export class Publisher {
     const pluginResults = publishAll(
       plugins,
       messages.map((message) => new PublishMessage(message, deadline.calledOff)),
-      (message) => this.#preparer.prepareAfterPlugins(message, writeToStore?.allowsLoneSurrogate),
+      (message) => this.#preparer.prepareAfterPlugins(message, writeToStore),
       (batch) => {
         // If `sendResults` is set, the publish was called off while a plugin held it up. The caller
         // already has its error, and may have rolled back the transaction that the store uses.

@@ -694,8 +694,15 @@ export interface Transport extends AsyncDisposable {
    * Throws if the broker cannot carry all the headers of a new message. The client calls it after
    * the plugins and before an outbox or a timer stores the message, so the transport may not be open
    * yet. It is never called for a retry, a dead letter or a message that is already stored.
+   *
+   * @param key The message's key, given only if the message is stored or delayed. Throw if the
+   *   broker could never accept it. For a direct send, `publish` refuses such a key instead.
    */
-  checkHeaders?(queue: string, headers: Readonly<Record<string, string>>): void;
+  checkHeaders?(
+    queue: string,
+    headers: Readonly<Record<string, string>>,
+    key?: Outgoing["key"],
+  ): void;
   /** Subscribes to a queue. Resolves once messages can be received. */
   subscribe(queue: string, options: SubscribeOptions): Promise<Subscription>;
   /** Reads waiting messages without removing any. */

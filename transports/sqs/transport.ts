@@ -33,7 +33,7 @@ import { Copies } from "./receiving/copies.ts";
 import { diagnose } from "./admin/diagnose.ts";
 import { connectionError } from "./errors.ts";
 import { DeadLetters } from "./publishing/dead_letters.ts";
-import { isFifo } from "./publishing/fifo.ts";
+import { checkKey, isFifo } from "./publishing/fifo.ts";
 import { checkHeaders, SOURCE_QUEUE_ATTRIBUTE } from "./message.ts";
 import { type ResolvedOptions, resolveOptions, type SqsOptions } from "./options.ts";
 import { companionSupport, sqsCapabilities, sqsPolicy } from "./policy.ts";
@@ -152,7 +152,10 @@ export function sqs(
     capabilities: sqsCapabilities(resolved),
     policy: sqsPolicy(),
     forCompanion: companionSupport(resolved),
-    checkHeaders,
+    checkHeaders(queue, headers, key) {
+      checkHeaders(queue, headers);
+      checkKey(queue, key, resolved);
+    },
     open: (context, openOptions) => openTransport(resolved, context, openOptions),
     publish({ publisher, deadLetters, nativeMessages }, queue, messages, signal) {
       // A republished message inherits attributes from the SQS message of its delivery (`from`).

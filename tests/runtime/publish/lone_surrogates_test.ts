@@ -7,7 +7,7 @@
  */
 
 import assert from "node:assert/strict";
-import { type BabelQueue, memory, type Plugin } from "@bq/core";
+import { BabelQueue, memory, type Plugin } from "@bq/core";
 import { publishOnce } from "@bq/core/edge";
 import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { Jobs } from "@bq/core/jobs";
@@ -62,6 +62,14 @@ for (const hasPlugin of [false, true]) {
         await call(bq);
         assert.equal(seen.of("warning").filter(({ code }) => code === "notPortable").length, 1);
       }));
+
+    test(`${situation}, ${name} with a lone surrogate is refused where it is poison`, async () => {
+      const transport = memory();
+      const policy = { ...transport.policy, poisonBeyondData: true };
+      await using bq = new BabelQueue({ ...transport, policy }, { companion: true });
+      if (hasPlugin) bq.use(PASS_THROUGH);
+      await assert.rejects(call(bq), refusalOf("/data/title"));
+    });
   }
 }
 

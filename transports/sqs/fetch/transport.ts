@@ -9,6 +9,7 @@ import { RequestSender } from "../connection.ts";
 import { checkHeaders } from "../message.ts";
 import { companionSupport, sqsCapabilities, sqsPolicy } from "../policy.ts";
 import { Publisher } from "../publisher.ts";
+import { checkKey } from "../publishing/fifo.ts";
 import { createFetchClient } from "./client.ts";
 import { resolveFetchOptions, type SqsFetchOptions } from "./options.ts";
 
@@ -42,13 +43,16 @@ export function sqsFetch(
 ): Transport {
   const resolved = resolveFetchOptions(urlAndOptions<SqsFetchOptions>(options, more));
   const capabilities = sqsCapabilities(resolved);
-  const transportInfo = {
+  const transportInfo: Parameters<typeof publishOnlyTransport>[0] = {
     name: "sqs",
     subpath: "@bq/sqs/fetch",
     capabilities,
     policy: sqsPolicy(),
     forCompanion: companionSupport(resolved),
-    checkHeaders,
+    checkHeaders(queue, headers, key) {
+      checkHeaders(queue, headers);
+      checkKey(queue, key, resolved);
+    },
   };
   return publishOnlyTransport(transportInfo, (context, closeSignal) => {
     const client = createFetchClient({ ...resolved, clock: context.clock });

@@ -10,6 +10,7 @@
 import {
   BabelQueueError,
   isRepublished,
+  type Outgoing,
   type Projection,
   purposeOf,
   writeIdOf,
@@ -70,6 +71,18 @@ export function tenantOf({ outgoing: { key }, native }: SqsOutgoing): string | n
   if (key === undefined || key === null) return native?.Attributes?.["MessageGroupId"];
   const id = keyToText(key);
   return isFifoId(id) ? id : null;
+}
+
+/**
+ * Throws `invalid_option` if the queue is FIFO, and the key is not a valid group id. A standard
+ * queue accepts any key.
+ */
+export function checkKey(
+  queue: string,
+  key: Outgoing["key"],
+  options: Pick<ResolvedOptions, "fifo">,
+): void {
+  if (key !== undefined && key !== null && isFifo(queue, options)) keyToGroup(queue, key);
 }
 
 function keyToText(key: string | Uint8Array): string {

@@ -106,6 +106,22 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/publish/publish_test.ts",
   },
   {
+    name: "Redis: accepts a job with a lone surrogate, which is poison on zset",
+    file: "runtime/publish/preparer.ts",
+    symbol: "Preparer.checkNew",
+    text: `this.#env.transport.policy.poisonBeyondData`,
+    instead: `false`,
+    killedBy: "tests/runtime/publish/lone_surrogates_test.ts",
+  },
+  {
+    name: "refuses a job with a lone surrogate on a broker that can carry it",
+    file: "runtime/publish/preparer.ts",
+    symbol: "Preparer.checkNew",
+    text: `this.#env.transport.policy.poisonBeyondData`,
+    instead: `true`,
+    killedBy: "tests/runtime/publish/lone_surrogates_test.ts",
+  },
+  {
     name: "drops a key without a warning",
     file: "runtime/publish/publisher.ts",
     symbol: "Publisher.#send",

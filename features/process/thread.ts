@@ -33,14 +33,15 @@ import {
  *
  * After a crash, the thread exits by itself. On Bun and Node its output passes through the main
  * thread, and `terminate` would discard the last lines. The error is reported first, because an
- * `exit` listener may throw another one.
+ * `exit` listener may throw another one. That error is caught, because on Node it could overtake
+ * the report, and the second `exit` there skips the listeners.
  */
 const BOOTSTRAP_SCRIPT = `
 const { parentPort, workerData } = process.getBuiltinModule("node:worker_threads");
 const failed = (thrown) => {
   const { name = "Error", message = String(thrown), stack, code, fatal } = Object(thrown);
   parentPort.postMessage({ is: "failed", error: { name, message, stack, code, fatal: fatal === true } });
-  process.exit(1);
+  try { process.exit(1); } catch { process.exit(1); }
 };
 process.on("uncaughtException", (thrown) => process.listenerCount("uncaughtException") > 1 || failed(thrown));
 import(workerData.${MODULE_KEY}).then(() => parentPort.postMessage({ is: "loaded" }), failed);`;

@@ -85,7 +85,6 @@ async function checkBunTypes(project: Project, packages: readonly string[] = [])
   };
   project.write("tsconfig.json", JSON.stringify({ compilerOptions, files: ["main.ts"] }));
   await project.add("bun", ["@types/bun@1.4", ...packages]);
-  await project.expectOnPlatform("bun", ["check"]);
   await project.expectOnPlatform("node", [`${root}node_modules/typescript/bin/tsc`, "-p", "."]);
 }
 
@@ -93,6 +92,7 @@ async function checkBunTypes(project: Project, packages: readonly string[] = [])
 async function checkBunTypesWithClients(project: Project): Promise<void> {
   const clients = CLIENTS.flatMap((client) => clientSpecifier(client) ?? []);
   await checkBunTypes(project, ["@platformatic/wasm-utils", ...clients]);
+  await project.expectOnPlatform("bun", ["check"]);
   await project.add("bun", ["ioredis@5"]);
   await project.expectOnPlatform("bun", ["check"]);
 }

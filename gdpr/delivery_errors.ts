@@ -13,7 +13,7 @@ import { keysOf, type MarkedValue } from "./marked_values.ts";
 import type { Marks } from "./places.ts";
 import type { DecryptionResult } from "./protect.ts";
 import { REDACTED } from "./quotes.ts";
-import { redact } from "./redact.ts";
+import { redactAll } from "./redact.ts";
 
 /**
  * Matches the end of a valibot or arktype message, which quotes the invalid value: `received "x"`
@@ -28,19 +28,25 @@ export function createErrorCleaner(
   { values, getPlaintexts: recall }: DecryptionResult,
 ): ErrorRedactor {
   let lastCleaned: { readonly error: unknown } | undefined;
-  const clean = (thrown: unknown, extraValues: readonly unknown[] = []): unknown => {
+  const cleanAll = (errors: readonly unknown[], personalValues: readonly unknown[]): unknown[] =>
+    redactAll(
+      errors.map((thrown) => redactReceivedValue(toDependencyError(thrown), values)),
+      personalValues,
+      // Field names that the schema declares are not personal. Other keys of a value may be.
+      (name) => marks.graph.declares(name),
+    );
+  const clean = (thrown: unknown): unknown => {
     // An error propagates through every plugin, so skip it if it has just been cleaned.
-    if (lastCleaned !== undefined && lastCleaned.error === thrown && extraValues.length === 0) {
-      return thrown;
+    if (lastCleaned === undefined || lastCleaned.error !== thrown) {
+      lastCleaned = { error: cleanAll([thrown], recall())[0] };
     }
-    const error = redactReceivedValue(toDependencyError(thrown), values);
-    // Field names that the schema declares are not personal. Other keys of a value may be.
-    lastCleaned = {
-      error: redact(error, [...recall(), ...extraValues], (name) => marks.graph.declares(name)),
-    };
     return lastCleaned.error;
   };
-  return Object.assign(clean, { values: recall });
+  const noteRedacted = (error: unknown): void => {
+    // A validation error may be about a marked field that only this message of the batch has.
+    if (redactReceivedValue(error, values) === error) lastCleaned = { error };
+  };
+  return Object.assign(clean, { values: recall, redactAll: cleanAll, noteRedacted });
 }
 
 /**

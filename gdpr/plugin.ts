@@ -56,6 +56,7 @@ import {
   refuseFaults,
   writeField,
 } from "./marked_values.ts";
+import { checkOutput } from "./moved_ciphertext.ts";
 import { outgoingDataOf } from "./outgoing_data.ts";
 import { Marks } from "./places.ts";
 import {
@@ -107,7 +108,8 @@ export interface GdprOptions<Schemas = SchemaProvider>
  *
  * A retry or a dead letter carries the original bytes, so the fields stay encrypted. A message that
  * cannot be decrypted is retried or dead-lettered like any failure. Decrypted values are removed
- * from the errors of handlers and schemas.
+ * from the errors of handlers and schemas. A message also fails if its schema moves the ciphertext
+ * of an unmarked field into a marked one, unless `allowUnencrypted` lists it.
  *
  * A publish is rejected if a mark cannot be applied, if its definition or the `schema` plugin marks
  * a field that `schemas` does not, or if it would send a field that the definition neither declares
@@ -272,6 +274,20 @@ export function gdpr(
     }
     const pendingCheck = checkDecrypted(data);
     if (pendingCheck) await pendingCheck;
+    const origin = originOf(ctx);
+    if (origin?.definition !== undefined) {
+      const delivery = {
+        urn: ctx.urn,
+        plugins: origin.plugins,
+        root: marks.root,
+        received: ctx.data,
+        decryption,
+        cipher: outageAwareCipher,
+      };
+      (ctx as Partial<MessageContext>)["~addOutputCheck"]?.((output) =>
+        checkOutput(delivery, output)
+      );
+    }
     const runState = workerCtx?.["~run"] as { call?: object; plaintext?: object } | undefined;
     if (runState?.call === undefined) return await next(data);
     // `runState.call` is set for a batch handler, which may modify its data and then throw. The

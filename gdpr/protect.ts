@@ -59,11 +59,9 @@ export const acceptClearCheck: OptionCheck = (name, value) => {
  */
 const MAX_CONCURRENT_CALLS = 64;
 
-/**
- * Any authenticated ciphertext contains a 16-byte tag, which takes at least 22 characters in base64
- * or hex. A string without such a run of characters is assumed to be clear if it fails to decrypt.
- */
-const ENCODED_TAG = /[\w+/-]{22}/;
+/** Any authenticated ciphertext has a 16-byte tag, which takes this many characters in base64. */
+const ENCODED_TAG_LENGTH = 22;
+const ENCODED_TAG = /* @__PURE__ */ new RegExp(`[\\w+/-]{${ENCODED_TAG_LENGTH}}`);
 
 const encoder = /* @__PURE__ */ new TextEncoder();
 const decoder = /* @__PURE__ */ new TextDecoder("utf-8", { fatal: true });
@@ -204,7 +202,7 @@ export async function decryptFields(
       } catch (cause) {
         // An error that tells the worker what to do, such as an outage, must reach it unchanged.
         if (isInstruction(cause)) throw cause;
-        const looksClear = cause instanceof MalformedCiphertextError || !ENCODED_TAG.test(text);
+        const looksClear = cause instanceof MalformedCiphertextError || !mayHoldCiphertext(text);
         // By default, accept clear text only in a field that some producers might leave unencrypted.
         if (looksClear && (acceptClear ?? !isEncryptedEverywhere(value))) return text;
         const hint = looksClear ? "; if it was sent in clear, set the option 'acceptClear'" : "";
@@ -228,6 +226,11 @@ export async function decryptFields(
   const clearCopies = clearFields.map((value) => structuredClone(readField(value)));
   const recall = (): unknown[] => [...clearCopies, ...Array.from(decryptedJson.values(), parse)];
   return { values: outermostFields, clear: clearFields, decryptedJson, getPlaintexts: recall };
+}
+
+/** Returns false if a text has no run of characters that could be a tag in base64 or hex. */
+export function mayHoldCiphertext(text: string): boolean {
+  return text.length >= ENCODED_TAG_LENGTH && ENCODED_TAG.test(text);
 }
 
 /**

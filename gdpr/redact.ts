@@ -23,6 +23,12 @@ const MAX_DEPTH = 12;
 const MAX_VALUES = 10_000;
 const MAX_CHARACTERS = 262_144;
 
+/**
+ * A search needs far more memory than its texts, so it takes no further error once it has this
+ * much text. That leaves room for many errors even if they share a cause of `MAX_CHARACTERS`.
+ */
+const MAX_SEARCH_CHARACTERS = 2 * MAX_CHARACTERS;
+
 /** The `:line:column` at the end of a stack frame. These numbers are never redacted. */
 const FRAME_POSITION = /(:\d+:\d+\)?)$/m;
 
@@ -41,12 +47,44 @@ export function redact(
   values: readonly unknown[],
   isPublic: (name: string) => boolean = () => false,
 ): unknown {
+  return redactAll([thrown], values, isPublic)[0];
+}
+
+/** Like {@linkcode redact} for each error, but many errors share one search for the values. */
+export function redactAll(
+  errors: readonly unknown[],
+  values: readonly unknown[],
+  isPublic: (name: string) => boolean,
+): unknown[] {
+  const results: unknown[] = [];
   const texts = new Set<string>();
+  let characterCount = 0;
   const collectText = (text: string): string => {
+    if (!texts.has(text)) characterCount += text.length;
     texts.add(text);
     return text;
   };
-  new EditingCopier(collectText).copy(thrown, 0);
+  for (const [index, error] of errors.entries()) {
+    new EditingCopier(collectText).copy(error, 0);
+    if (characterCount < MAX_SEARCH_CHARACTERS && index < errors.length - 1) continue;
+    const edit = createRedactor(texts, values, isPublic);
+    for (const thrown of errors.slice(results.length, index + 1)) {
+      const copier = new EditingCopier(edit);
+      const copy = copier.copy(thrown, 0);
+      results.push(copier.hasChanged ? copy : thrown);
+    }
+    texts.clear();
+    characterCount = 0;
+  }
+  return results;
+}
+
+/** Searches `texts` for the values, and returns a function that redacts one of those texts. */
+function createRedactor(
+  texts: ReadonlySet<string>,
+  values: readonly unknown[],
+  isPublic: (name: string) => boolean,
+): (text: string) => string {
   const quotes = new Quotes(texts);
   const unvisitedValues = [...values];
   while (unvisitedValues.length > 0) {
@@ -61,10 +99,10 @@ export function redact(
       }
     }
   }
+  // Errors often share a text, such as a stack trace or a common cause.
+  const redactedByText = new Map(Array.from(texts, (text) => [text, quotes.redactIn(text)]));
   // A text that the first pass did not see has not been searched, so redact all of it.
-  const copier = new EditingCopier((text) => texts.has(text) ? quotes.redactIn(text) : REDACTED);
-  const copy = copier.copy(thrown, 0);
-  return copier.hasChanged ? copy : thrown;
+  return (text) => redactedByText.get(text) ?? REDACTED;
 }
 
 /** Deep-copies a value within the limits, and passes each string and number through `edit`. */

@@ -126,10 +126,14 @@ export type Handler<Data = JsonObject> = (data: Data, ctx: HandlerContext) => un
 
 /** Redacts one message's personal data from errors. The `gdpr` plugin creates it. */
 export interface ErrorRedactor {
-  /** Returns the error with the message's personal values and any `extraValues` removed. */
-  (error: unknown, extraValues?: readonly unknown[]): unknown;
+  /** Returns the error with the message's personal values removed. */
+  (error: unknown): unknown;
   /** Returns the personal values, so that they can be redacted from the error of a whole batch. */
   values(): readonly unknown[];
+  /** Returns a batch's errors with its `values` removed. A job's redactor is never in a batch. */
+  redactAll?(errors: readonly unknown[], values: readonly unknown[]): unknown[];
+  /** Notes that `redactAll` has removed this message's values from an error, to save a search. */
+  noteRedacted?(error: unknown): void;
   /** Set if whatever a job's handler makes of these values must be encrypted, by this plugin. */
   readonly encryption?: TextEncryption | undefined;
 }
@@ -140,6 +144,9 @@ export interface ErrorRedactor {
  * mark is postponed until `later` resolves, and skipped if it resolves to false.
  */
 export type BeforeMark = (isLast: boolean) => Promise<{ readonly later: Promise<boolean> } | void>;
+
+/** Rejects if a handler must not get the schema's output. Returns undefined if it has no doubt. */
+export type OutputCheck = (output: unknown) => Promise<void> | undefined;
 
 /** The jobs that wait in one worker, and need only a slot. */
 export interface WaitingJobs {
@@ -233,6 +240,8 @@ export interface ContextParts {
   readonly slot?: Slot | undefined;
   /** Set for a job. The run would keep it, and with it the payload, until the message is settled. */
   beforeMark?: BeforeMark | undefined;
+  /** Set by `gdpr`. Like `beforeMark`, it refers to the payload, and so is not kept in the run. */
+  checkOutput?: OutputCheck | undefined;
   readonly publish: (
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
@@ -350,6 +359,18 @@ export class MessageContext implements HandlerContext {
     return this.#parts.beforeMark?.(this.#parts.slot?.isOutermost(middleware) === true);
   }
 
+  /** Adds an `OutputCheck` to this context, and to those that are derived from it later. */
+  "~addOutputCheck"(check: OutputCheck): void {
+    const earlier = this.#parts.checkOutput;
+    this.#parts.checkOutput = earlier === undefined
+      ? check
+      : (output) => earlier(output)?.then(() => check(output)) ?? check(output);
+  }
+
+  "~checkOutput"(output: unknown): ReturnType<OutputCheck> {
+    return this.#parts.checkOutput?.(output);
+  }
+
   /** Yields to the event loop if handlers have blocked it too long. Otherwise returns undefined. */
   turn(): Promise<void> | undefined {
     return this.#parts.slot?.turn();
@@ -429,19 +450,31 @@ export class MessageContext implements HandlerContext {
     return this.#parts.errorRedactors.reduce<unknown>((error, redact) => redact(error), thrown);
   }
 
-  /** Returns a redactor for the error of a batch, which may quote any of the batch's messages. */
-  static cleanerOfAll(contexts: readonly MessageContext[]): (error: unknown) => unknown {
+  /**
+   * Returns a function that redacts the error with which one message of a batch fails. That error
+   * may quote any of the batch's messages.
+   *
+   * @param knownErrors The errors so far. They share one search, whose time grows with the batch.
+   */
+  static cleanerOfAll(
+    contexts: readonly MessageContext[],
+    knownErrors: readonly unknown[],
+  ): (ctx: MessageContext, error: unknown) => unknown {
     const errorRedactors = contexts.flatMap((ctx) => ctx.#parts.errorRedactors);
-    if (errorRedactors.length === 0) return (error) => error;
+    const redactAll = errorRedactors[0]?.redactAll;
+    if (redactAll === undefined) return (_, error) => error;
     // Redact the values of all messages in one pass. Otherwise, removing one value could break up a
     // similar value, whose remainder would then no longer be found.
     const values = errorRedactors.flatMap((redact) => redact.values());
     const redactedByError = new Map<unknown, unknown>();
-    return (error) => {
-      if (!redactedByError.has(error)) {
-        redactedByError.set(error, errorRedactors[0]!(error, values));
-      }
-      return redactedByError.get(error);
+    const addErrors = (errors: readonly unknown[]): void =>
+      redactAll(errors, values).forEach((copy, index) => redactedByError.set(errors[index], copy));
+    addErrors([...new Set(knownErrors)]);
+    return (ctx, error) => {
+      if (!redactedByError.has(error)) addErrors([error]);
+      const redacted = redactedByError.get(error);
+      for (const redact of ctx.#parts.errorRedactors) redact.noteRedacted?.(redacted);
+      return redacted;
     };
   }
 

@@ -216,23 +216,24 @@ export class BatchCall {
       );
       await this.#owner.timeOutNow(unfinishedArrivals.map(({ member }) => member));
     }
-    const hasFailure = errors.size > 0 || thrown !== undefined;
+    const allErrors = thrown ? [...errors.values(), thrown.error] : [...errors.values()];
     // Any of these errors may quote personal data from any item, so redact the data of all items.
-    const redact = hasFailure
-      ? MessageContext.cleanerOfAll(arrivals.map(({ ctx }) => ctx))
+    const redact = allErrors.length > 0
+      ? MessageContext.cleanerOfAll(arrivals.map(({ ctx }) => ctx), allErrors)
       : undefined;
+    const fail = ({ ctx, result }: Arrival, error: unknown): void =>
+      result.reject(redact!(ctx, error));
     const toRunAlone: [Arrival, resumeTimeout: () => void][] = [];
     for (const arrival of arrivals) {
-      if (errors.has(arrival)) arrival.result.reject(redact!(errors.get(arrival)));
+      if (errors.has(arrival)) fail(arrival, errors.get(arrival));
       else if (thrown === undefined) arrival.result.resolve();
-      else if (!this.#wouldFailForGood(arrival, thrown.error)) {
-        arrival.result.reject(redact!(thrown.error));
-      } else toRunAlone.push([arrival, arrival.member.run!.pauseTimeout(true)]);
+      else if (!this.#wouldFailForGood(arrival, thrown.error)) fail(arrival, thrown.error);
+      else toRunAlone.push([arrival, arrival.member.run!.pauseTimeout(true)]);
     }
     let waitFailure: Failure | undefined;
     for (const [arrival, resumeTimeout] of toRunAlone) {
       resumeTimeout();
-      if (waitFailure !== undefined) arrival.result.reject(redact!(waitFailure.error));
+      if (waitFailure !== undefined) fail(arrival, waitFailure.error);
       else {
         const failure = await this.#runAlone(arrival, arrival.reread);
         // If a service is down or asks for a wait, spare it a request for each remaining member.

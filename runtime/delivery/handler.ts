@@ -202,6 +202,7 @@ export function createContext(
     publish: runner.publish,
     slot,
     beforeMark: undefined,
+    checkOutput: undefined,
   };
   // The copy lets the payload die young; see `renew_map.ts`.
   return new MessageContext({ ...parts });
@@ -283,6 +284,8 @@ export function runHandler(
     const data: unknown = definition === undefined
       ? innerCtx.data
       : await applySchema(definition, innerCtx.data, dispatch);
+    const pendingOutputCheck = innerCtx["~checkOutput"](data);
+    if (pendingOutputCheck) await pendingOutputCheck;
     const pendingCharge = isRateLimited && !run.hasEnded &&
       owner.chargeRateLimits(active, "atHandler");
     if (pendingCharge) await pendingCharge;

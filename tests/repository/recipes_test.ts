@@ -159,6 +159,26 @@ test("the schema change recipe keeps an old message's value if the new field has
   return assertPrints(program, ["ada"]);
 });
 
+test("the rename recipe encrypts and decrypts both names, and refuses a message with neither", () => {
+  const program = `${CLIENT}${recipe("Rename an encrypted field")}
+    import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
+    bq.use(gdpr({ schemas: [Parcel], cipher: new AesGcmCipher(new Uint8Array(32)) }));
+    const labels = [];
+    let hasClearText = false;
+    bq.handle(Parcel, ({ recipient }, { envelope }) => {
+      labels.push(recipient);
+      hasClearText ||= Object.values(envelope.data).includes(recipient);
+    });
+    await bq.publish(Parcel, { name: "ada" });
+    await bq.publish(Parcel, { recipient: "bob" });
+    const isEmptyRefused = await bq.publish(Parcel, {}).then(() => false, () => true);
+    await bq.consume({ waitMs: 0 });
+    console.log(JSON.stringify({ labels: labels.sort(), hasClearText, isEmptyRefused }));
+    await bq.close();`;
+  const expected = { labels: ["ada", "bob"], hasClearText: false, isEmptyRefused: true };
+  return assertPrints(program, expected);
+});
+
 test("the per-plan limit recipe retries a failure, and keeps a rejected message", () => {
   // The namespace avoids a clash with the recipe's own imports.
   const program = `

@@ -30,7 +30,7 @@ test("MessageContext has exactly the pinned members", () => {
       signal envelope data delivery bigint limits checkKeys emit untilAborted leaveSlot beforeMark
       turn hasUserMiddleware lastWrite untimed cleanErrors withRedactedErrors redactError
       keepingTrace with withoutReplay ~run ~origin ~waitingJobs ~encryption ~copyFor
-      ~extendedMeta ~isPushed ~setBeforeMark`),
+      ~extendedMeta ~isPushed ~setBeforeMark ~addOutputCheck ~checkOutput`),
   );
 });
 

@@ -1,0 +1,96 @@
+/**
+ * Tests that the errors of an encrypted batch are redacted together (`gdpr/redact.ts`, and
+ * `cleanerOfAll` in `runtime/api/context.ts`).
+ *
+ * @module
+ * @level quick
+ */
+
+import { BabelQueue, memory } from "@bq/core";
+import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
+import { mapProvider } from "@bq/core/schema";
+import assert from "node:assert/strict";
+import { redactAll } from "../../gdpr/redact.ts";
+import { URN } from "../fixtures/client.ts";
+import { test } from "../fixtures/harness.ts";
+
+/** No two addresses share a fragment, so redacting one never hides another. */
+const EMAILS = Array.from("abcdefgh", (letter) => `${letter.repeat(9)}@${letter.repeat(9)}`);
+
+interface Item {
+  readonly data: { readonly index: number };
+  fail(error: unknown): void;
+}
+
+/** Runs one batch with an item for each address, and returns the errors of its `failed` events. */
+async function failBatch(handler: (items: readonly Item[]) => void): Promise<Error[]> {
+  const errors: Error[] = [];
+  const bq = new BabelQueue(memory(), {
+    onEvent: (event) => void (event.type === "failed" && errors.push(event.error as Error)),
+  });
+  const schemas = mapProvider({ [URN]: { properties: { email: { "x-gdpr-sensitive": true } } } });
+  bq.use(gdpr({ schemas, cipher: new AesGcmCipher(new Uint8Array(32)) }));
+  bq.handleBatch<Item["data"]>(URN, handler, { maxSize: EMAILS.length, maxWaitMs: 30_000 });
+  await bq.publishMany(EMAILS.map((email, index) => ({ message: URN, data: { index, email } })));
+  await bq.consume({ maxMessages: EMAILS.length }).finally(() => bq.close());
+  return errors;
+}
+
+/** Returns a personal value that counts the searches for it. */
+function countingValue(email: string): { value: object; searches: () => number } {
+  let searches = 0;
+  const value = {
+    get email(): string {
+      searches++;
+      return email;
+    },
+  };
+  return { value, searches: () => searches };
+}
+
+test("each item keeps its own error, without another item's address", async () => {
+  const errors = await failBatch((items) => {
+    for (const { data: { index }, fail } of items) {
+      fail(new RangeError(`row ${index} clashes with ${EMAILS.at(index - 1)}`));
+    }
+  });
+  assert.deepEqual(
+    errors.map(String).sort(),
+    EMAILS.map((_, index) => `RangeError: row ${index} clashes with [redacted]`),
+  );
+});
+
+test("an error that quotes the batch is not searched again for each item", async () => {
+  const thrown = new Error(`cannot insert ${EMAILS.join(", ")}`);
+  // Copying an error lists the getters of its prototypes, so the proxy counts the copies.
+  let copies = 0;
+  const prototype = new Proxy(Object.create(Error.prototype), {
+    ownKeys: (target) => (copies++, Reflect.ownKeys(target)),
+  });
+  const errors = await failBatch(() => {
+    throw Object.setPrototypeOf(thrown, prototype);
+  });
+  const message = `cannot insert ${EMAILS.map(() => "[redacted]").join(", ")}`;
+  assert.deepEqual(errors.map((error) => error.message), EMAILS.map(() => message));
+  // One copy collects the texts, and one redacts them.
+  assert.equal(copies, 2);
+});
+
+test("500 errors that share a very large cause need one search", () => {
+  const cause = Array.from({ length: 10 }, (_, part) => String(part).repeat(30_000));
+  const errors = Array.from({ length: 500 }, (_, row) => ({ text: `${row}: ${EMAILS[0]}`, cause }));
+  const { value, searches } = countingValue(EMAILS[0]!);
+  const redacted = redactAll(errors, [value], () => true) as typeof errors;
+  assert.deepEqual(redacted.map(({ text }) => text), errors.map((_, row) => `${row}: [redacted]`));
+  assert.equal(searches(), 1);
+});
+
+test("errors that are too large for one search are all kept whole and redacted", () => {
+  const fillerOf = (row: number): string => `${row}`.padEnd(30_000, ".");
+  const errors = Array.from({ length: 40 }, (_, row) => `${fillerOf(row)} ${EMAILS[0]}`);
+  const { value, searches } = countingValue(EMAILS[0]!);
+  const redacted = redactAll(errors, [value], () => true);
+  assert.deepEqual(redacted, errors.map((_, row) => `${fillerOf(row)} [redacted]`));
+  // A search ends after 524,288 characters, which is 18 of these errors.
+  assert.equal(searches(), 3);
+});

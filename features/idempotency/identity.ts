@@ -22,9 +22,10 @@ import type { JsonObject } from "../../core/envelope.ts";
 import { BabelQueueError, NonRetriableError } from "../../core/errors.ts";
 import { isExactNumber } from "../../core/exact_numbers.ts";
 import { parseExactly } from "../../core/numbers.ts";
-import { orUndefined } from "../../core/thrown.ts";
+import { codeOf, orUndefined } from "../../core/thrown.ts";
 import { type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
 import { markSupportOf, type MessageOrigin } from "../../runtime/api/marks.ts";
+import { activePlugins, isBuiltInMiddleware, type Plugin } from "../../runtime/api/plugin.ts";
 import { isCertainOutage, toDependencyError } from "../../runtime/delivery/outage.ts";
 import { findGap, type Gap } from "./incomplete_keys.ts";
 import type { IdempotentOptions } from "./options.ts";
@@ -84,12 +85,22 @@ export async function withClearPayload(ctx: HandlerContext, identity: Identity):
       data = (await encryption.decrypt(ctx.urn, data))?.exact ?? data;
     } catch (thrown) {
       const error = toDependencyError(thrown);
-      if (isCertainOutage(error)) return { ...identity, outage: error };
+      // A cipher that does not have its key yet fails like one whose service is down. Only the
+      // user's middleware can select a key, so without any, an unknown error is an outage too.
+      const isOutage = hasUserMiddleware(plugins)
+        ? isCertainOutage(error)
+        : codeOf(error) === "dependency";
+      if (isOutage) return { ...identity, outage: error };
     }
   }
   if (data === ctx.data) return identity;
   const consumer = hashOf(nameOfPayload(ctx, data));
   return { ...identity, consumer, ciphertextConsumer: identity.consumer };
+}
+
+/** Asks the plugins, because `ctx.hasUserMiddleware` is false if user middleware is outermost. */
+function hasUserMiddleware(plugins: readonly Plugin[]): boolean {
+  return activePlugins(plugins).some(({ handle }) => handle && !isBuiltInMiddleware(handle));
 }
 
 /** Names only the kind of value, because the value may be personal data. */

@@ -221,27 +221,35 @@ test("under a key with null, a message that was marked by its ciphertext is skip
   );
 });
 
-test("under a key with null, a message runs once if only a later wrapper can decrypt it", () => {
-  let selectedKey: Cipher | undefined;
-  const cipher: Cipher = {
-    encrypt: (plaintext) => selectedKey!.encrypt(plaintext),
-    decrypt: (ciphertext) => selectedKey!.decrypt(ciphertext),
-  };
-  return withWorker((bq, handler) => {
-    bq.use(idempotent(new InMemoryStore(), options));
-    bq.use(async (_, next) => {
-      selectedKey = aes;
-      await next();
-      selectedKey = undefined;
+for (
+  const { what, hasOuterMiddleware } of [
+    { what: "a later wrapper", hasOuterMiddleware: false },
+    { what: "a later wrapper inside the user's middleware", hasOuterMiddleware: true },
+  ]
+) {
+  test(`under a key with null, a message runs once if only ${what} can decrypt it`, () => {
+    let selectedKey: Cipher | undefined;
+    const cipher: Cipher = {
+      encrypt: (plaintext) => selectedKey!.encrypt(plaintext),
+      decrypt: (ciphertext) => selectedKey!.decrypt(ciphertext),
+    };
+    return withWorker((bq, handler) => {
+      if (hasOuterMiddleware) bq.use((_, next) => next());
+      bq.use(idempotent(new InMemoryStore(), options));
+      bq.use(async (_, next) => {
+        selectedKey = aes;
+        await next();
+        selectedKey = undefined;
+      });
+      bq.use(gdpr({ schemas, cipher })).handle(URN, handler);
+    }, async (deliver) => {
+      const order = await encryptedOrder('"ada"');
+      assert.equal(await deliver("a", order), "ran");
+      assert.equal(await deliver("a", order), "skipped");
+      assert.equal(await deliver("b", await encryptedOrder('"bob"')), "dead");
     });
-    bq.use(gdpr({ schemas, cipher })).handle(URN, handler);
-  }, async (deliver) => {
-    const order = await encryptedOrder('"ada"');
-    assert.equal(await deliver("a", order), "ran");
-    assert.equal(await deliver("a", order), "skipped");
-    assert.equal(await deliver("b", await encryptedOrder('"bob"')), "dead");
   });
-});
+}
 
 for (const outage of [new Error("connect ECONNREFUSED"), new DependencyError("no key service")]) {
   test(`under a key with null, a redelivery waits out '${outage.message}'`, () => {
@@ -260,6 +268,24 @@ for (const outage of [new Error("connect ECONNREFUSED"), new DependencyError("no
     });
   });
 }
+
+test("under a key with null, a redelivery waits out a cipher's unknown error", () => {
+  // The decryption fails, and so do both calls of the health check that follows it.
+  let remainingFailures = 0;
+  const unlessDown = <T>(call: () => Promise<T>): Promise<T> =>
+    remainingFailures-- > 0 ? Promise.reject(new Error("the vault is sealed")) : call();
+  const cipher: Cipher = {
+    encrypt: (plaintext) => unlessDown(() => aes.encrypt(plaintext)),
+    decrypt: (ciphertext) => unlessDown(() => aes.decrypt(ciphertext)),
+  };
+  return withLaterGdpr(cipher, async (deliver) => {
+    const order = await encryptedOrder('"ada"');
+    assert.equal(await deliver("a", order), "ran");
+    remainingFailures = 3;
+    assert.equal(await deliver("a", order), "skipped");
+    assert.ok(remainingFailures < 0, "the redelivery was not decrypted after the outage");
+  });
+});
 
 test("under a key with null, an earlier gdpr() decrypts each message only once", () => {
   let decryptions = 0;

@@ -13,7 +13,9 @@
 import { BabelQueue, type JsonObject, NonRetriableError } from "@bq/core";
 import { sqlCompanion } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
+import { planErase } from "@bq/core/operations";
 import {
+  InMemoryOutboxStore,
   mysqlStore,
   Outbox,
   postgresStore,
@@ -233,6 +235,55 @@ for (const { what, queue, gap } of QUEUE_NAMES) {
     if (gap) assert.match(ran.stderr, gap);
   }, { ignore });
 }
+
+const OUTBOX_ROWS = [
+  { what: "the customer's row for a similar queue", queue: "mail", customer: 4711, gap: true },
+  { what: "another customer's row for a similar queue", queue: "mail", customer: 8, gap: false },
+  {
+    what: "the customer's row for an unrelated queue",
+    queue: "exports",
+    customer: 4711,
+    gap: false,
+  },
+];
+
+for (const { what, queue, customer, gap } of OUTBOX_ROWS) {
+  test(
+    `on Redis, an empty queue is ${gap ? "a" : "no"} gap if the outbox has ${what}`,
+    async () => {
+      await emptyRedis();
+      await using bq = new BabelQueue(redis(broker().url), { companion: true });
+      const outbox = new InMemoryOutboxStore();
+      await new Outbox(bq, outbox).publish(null, MAIL, { customer }, { queue });
+      const { gaps } = await planErase(bq, {
+        where: "data.customer=4711",
+        queues: ["mial"],
+        outbox,
+      });
+      const expected = "it is empty or misnamed, and the filter matches data in 'mail'";
+      assert.deepEqual(gaps.map(({ text }) => text), gap ? [expected] : []);
+    },
+    { ignore },
+  );
+}
+
+test("an abort stops an erasure's search of the outbox for similar queue names", async () => {
+  await emptyRedis();
+  await using bq = new BabelQueue(redis(broker().url), { companion: true });
+  const controller = new AbortController();
+  const outbox = new InMemoryOutboxStore();
+  let pages = 0;
+  outbox.allRows = function* () {
+    while (pages < 50) {
+      pages++;
+      controller.abort(new Error("stopped"));
+      yield [];
+    }
+  };
+  const options = { where: "data.customer=4711", queues: ["mial"], outbox };
+  await assert.rejects(planErase(bq, { ...options, signal: controller.signal }), /stopped/);
+  assert.equal(pages, 1);
+}, { ignore });
 
 test("erase leaves only the customer's done job in SQLite", async () => {
   const path = join(folderWith(), "shop.db");

@@ -7,6 +7,7 @@
 
 import { encodeUtf8 } from "../../../../core/text.ts";
 import { JOB_ROW_QUEUE } from "../../../../internal/util/job_row_queue.ts";
+import type { OutboxRecord } from "../../../../outbox/mod.ts";
 import { companionAdmin } from "../../../companion/admin.ts";
 import { isLineCursor } from "../../../companion/fair/line_reader.ts";
 import { createScheduleFinder, timerPages } from "../../../companion/timer_changes.ts";
@@ -110,10 +111,9 @@ export class MessageSearch {
     for await (const page of outbox.allRows?.() ?? []) {
       for (const row of page) {
         tracker.noteExamined("the outbox");
-        const isJobRow = row.queue === JOB_ROW_QUEUE && row.body.startsWith("[");
-        const queue = (isJobRow ? jobRowIn(row.headers)?.queue : undefined) ?? row.queue;
+        const queue = queueOfRow(row);
         if (this.#queues?.includes(queue) === false) continue;
-        const body = encodeUtf8(isJobRow ? row.body.slice(1, -1) : row.body);
+        const body = encodeUtf8(isJobRow(row) ? row.body.slice(1, -1) : row.body);
         const message = new ParsedMessage(queue, { body, headers: {} }, bq.internals.limits);
         const status = row.isClaimed ? "held" : "removable";
         this.#examine(message, () => ({ kind: "outboxRows", handle: row.id, status }));
@@ -212,4 +212,13 @@ export class MessageSearch {
     const [seed, messageVersion] = [seedOf(body), versionOf(body)];
     this.jobClues.push({ traits, id, seed, messageVersion, createdAtMs });
   }
+}
+
+/** Returns the queue that an outbox row's message is for. A job's row names it in its headers. */
+export function queueOfRow(row: OutboxRecord): string {
+  return (isJobRow(row) ? jobRowIn(row.headers)?.queue : undefined) ?? row.queue;
+}
+
+function isJobRow({ queue, body }: OutboxRecord): boolean {
+  return queue === JOB_ROW_QUEUE && body.startsWith("[");
 }

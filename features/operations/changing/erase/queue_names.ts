@@ -15,7 +15,7 @@ import { Survey } from "../../status/survey.ts";
 import type { Erasure } from "./context.ts";
 import { FieldChecks } from "./field_checks.ts";
 import { queueGap } from "./gaps.ts";
-import { MessageSearch } from "./message_search.ts";
+import { MessageSearch, queueOfRow } from "./message_search.ts";
 
 export async function misnamedQueueGaps(erasure: Erasure): Promise<ErasureGap[]> {
   const { bq, queues, records, tracker: { signal } } = erasure;
@@ -33,7 +33,7 @@ export async function misnamedQueueGaps(erasure: Erasure): Promise<ErasureGap[]>
       gaps.push(queueGap(queue, "hidden", "the broker has no such queue", nextStep));
     } else if (removesInPlace(bq.transport)) {
       // On Redis an empty queue has no key, so only data under a similar name shows a mistake.
-      otherQueues ??= [...timerQueues, ...await listQueues(erasure)]
+      otherQueues ??= [...timerQueues, ...await listQueues(erasure), ...await outboxQueues(erasure)]
         .filter((name) => !queues.includes(name));
       const similarNames = otherQueues.filter((name) => nearest(queue, [name]) !== undefined);
       const similarName = await findQueueWithData(erasure, similarNames);
@@ -55,6 +55,17 @@ async function listQueues({ bq, tracker }: Erasure): Promise<string[]> {
     (signal) => resolveQueues(bq, undefined, signal),
   );
   return listed?.pairs.map(({ queue }) => queue) ?? [];
+}
+
+/** A queue whose messages are all still in the outbox is unknown to the broker. */
+async function outboxQueues({ outbox, tracker }: Erasure): Promise<Set<string>> {
+  const queues = new Set<string>();
+  if (!outbox) return queues;
+  for await (const page of outbox.allRows?.() ?? []) {
+    tracker.signal?.throwIfAborted();
+    for (const row of page) queues.add(queueOfRow(row));
+  }
+  return queues;
 }
 
 async function findQueueWithData(erasure: Erasure, queues: string[]): Promise<string | undefined> {

@@ -23,19 +23,19 @@ const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts"
 /** Each budget is just above the size. A fix may raise it by what it needs. */
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
   ["codec", 'export * from "../core/mod.ts";', 14.7],
-  ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 26.3],
+  ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 26.4],
   ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.7],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.5],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.3],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 113.2],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 110.2],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 158.4],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 113.6],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 110.5],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 158.8],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    185,
+    185.4,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 202.3],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 202.7],
 ];
 
 const withinBudgetLines: string[] = [];

@@ -59,15 +59,17 @@ async function refuseMovedCiphertext(
   suspects: readonly FoundText[],
 ): Promise<void> {
   const plaintexts = findTexts(decryption.getPlaintexts(), undefined, "unmarked");
-  const ownTexts = new Set(plaintexts.map(({ text }) => text));
-  // A schema may change the case of the text that it moves, as of an e-mail address.
-  const newTexts = suspects.filter(({ text }) => !ownTexts.has(text))
-    .map(({ text, keys }) => ({ text: text.toLowerCase(), keys }));
+  // A schema may trim a text or change its case, as of an e-mail address, whether or not it moves it.
+  const ownTexts = new Set(plaintexts.map(({ text }) => text.trim().toLowerCase()));
+  const newTexts = suspects.map(({ text, keys }) => ({ text: text.trim().toLowerCase(), keys }))
+    .filter(({ text }) => !ownTexts.has(text));
   if (newTexts.length === 0 || markSupportOf(plugins, urn).isWaived) return;
   for (const source of findTexts(received, root, "unmarked")) {
     const sourceText = source.text.toLowerCase();
     const target = newTexts.find(({ text }) => text.includes(sourceText));
-    if (target === undefined || !await decrypts(cipher, source.text)) continue;
+    // A text that the publisher has also put in a marked value, such as the id in a link, is clear.
+    if (target === undefined || plaintexts.some(({ text }) => text.includes(source.text))) continue;
+    if (!await decrypts(cipher, source.text)) continue;
     throw new DecryptError(
       `Cannot decrypt '${urn}': its schema moves the ciphertext of '${formatKeys(source.keys)}', ` +
         `which has no mark, into the marked field '${formatKeys(target.keys)}'. Declare and mark ` +
@@ -76,10 +78,13 @@ async function refuseMovedCiphertext(
   }
 }
 
-/** Returns true if the cipher accepts a text. Rejects if it cannot say now, as in an outage. */
+/**
+ * Returns true if a text decrypts to JSON. A cipher without authentication accepts any text, so its
+ * success alone proves nothing. Rejects if the cipher cannot say now, as in an outage.
+ */
 async function decrypts(cipher: OutageAwareCipher, text: string): Promise<boolean> {
   try {
-    await cipher.forMessage().decrypt(text);
+    JSON.parse(new TextDecoder().decode(await cipher.forMessage().decrypt(text)));
     return true;
   } catch (error) {
     if (isInstruction(error) && codeOf(error) !== "non_retriable") throw error;

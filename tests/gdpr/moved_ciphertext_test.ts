@@ -153,6 +153,25 @@ test("a marked link that repeats an unmarked token costs only its own decryption
   });
 });
 
+const REWRITES = [
+  { what: "extends", schema: personal.transform((link) => `${link}&lang=en`) },
+  { what: "uppercases", schema: personal.toUpperCase() },
+];
+
+for (const { what, schema } of REWRITES) {
+  test(`a schema that ${what} a marked link with an unmarked token costs no call`, async () => {
+    const name = `https://example.com/${TOKEN}`;
+    const { errors, decryptions } = await deliver(z.object({ name: schema }), { name });
+    assert.deepEqual({ errors, decryptions }, { errors: [], decryptions: 1 });
+  });
+}
+
+test("a moved token arrives although a cipher without authentication accepts it", async () => {
+  const decrypt = (): Promise<Uint8Array> => Promise.resolve(new Uint8Array([0x9f, 0x03]));
+  const { handled } = await deliver(fillRecipient(({ token }) => token), { decrypt });
+  assert.deepEqual(handled, [{ recipient: TOKEN }]);
+});
+
 test("a value that was ciphertext before its publish arrives as that ciphertext", async () => {
   const name = await aes.encrypt(new TextEncoder().encode('"Ada"'));
   assert.deepEqual((await deliver(z.object({ name: personal }), { name })).handled, [{ name }]);

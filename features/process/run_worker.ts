@@ -214,9 +214,10 @@ class WorkerProcess {
    * thread is a separate consumer, so the broker would spread one key's messages over the threads.
    */
   #assertThreadsKeepOrder(options: RunOptions): void {
-    const { name, capabilities, policy } = this.#bq.transport;
+    const { capabilities, policy } = this.#bq.transport;
     // RabbitMQ's policy has no look-ahead exactly if the queues declare a single active consumer.
-    const hasSingleActiveConsumer = name === "rabbitmq" && policy.maxLookAhead === undefined;
+    const hasSingleActiveConsumer = policy.broker === "rabbitmq" &&
+      policy.maxLookAhead === undefined;
     if (capabilities.order !== "queue" || hasSingleActiveConsumer) return;
     // A shared cap is meant for several consumers, and promises no order.
     const ordered = this.#summary.workersOf(this.#withDefaultQueues(options))

@@ -6,7 +6,7 @@
  */
 
 import { InvalidPayloadError } from "../core/errors.ts";
-import { isInstanceOf } from "../core/thrown.ts";
+import { isInstanceOf, messageOf } from "../core/thrown.ts";
 import type { ErrorRedactor } from "../runtime/api/context.ts";
 import { toDependencyError } from "../runtime/delivery/outage.ts";
 import { keysOf, type MarkedValue } from "./marked_values.ts";
@@ -22,12 +22,19 @@ import { redactAll } from "./redact.ts";
 const RECEIVED_VALUE =
   /( received |\(was )(?!(?:string|number|boolean|bigint|null|undefined|array|object)$).*/is;
 
+/** An error, with its message just after `personalValues` were removed from it. */
+interface CleanedError {
+  readonly error: unknown;
+  readonly message: string;
+  readonly personalValues: readonly unknown[];
+}
+
 /** Creates the function that removes one delivery's personal values from an error. */
 export function createErrorCleaner(
   marks: Marks,
   { values, getPlaintexts: recall }: DecryptionResult,
 ): ErrorRedactor {
-  let lastCleaned: { readonly error: unknown } | undefined;
+  let lastCleaned: CleanedError | undefined;
   const cleanAll = (errors: readonly unknown[], personalValues: readonly unknown[]): unknown[] =>
     redactAll(
       errors.map((thrown) => redactReceivedValue(toDependencyError(thrown), values)),
@@ -36,15 +43,19 @@ export function createErrorCleaner(
       (name) => marks.graph.declares(name),
     );
   const clean = (thrown: unknown): unknown => {
-    // An error propagates through every plugin, so skip it if it has just been cleaned.
-    if (lastCleaned === undefined || lastCleaned.error !== thrown) {
-      lastCleaned = { error: cleanAll([thrown], recall())[0] };
-    }
-    return lastCleaned.error;
+    // An error propagates through every plugin, so skip it if it has just been cleaned. But a
+    // middleware may have added to its message since, for any message that shares the error.
+    const earlier = lastCleaned?.error === thrown ? lastCleaned : undefined;
+    if (earlier?.message === messageOf(thrown)) return thrown;
+    const personalValues = earlier?.personalValues ?? recall();
+    const [error] = cleanAll([thrown], personalValues);
+    lastCleaned = { error, message: messageOf(error), personalValues };
+    return error;
   };
-  const noteRedacted = (error: unknown): void => {
+  const noteRedacted = (error: unknown, personalValues: readonly unknown[]): void => {
     // A validation error may be about a marked field that only this message of the batch has.
-    if (redactReceivedValue(error, values) === error) lastCleaned = { error };
+    if (redactReceivedValue(error, values) !== error) return;
+    lastCleaned = { error, message: messageOf(error), personalValues };
   };
   return Object.assign(clean, { values: recall, redactAll: cleanAll, noteRedacted });
 }

@@ -132,8 +132,8 @@ export interface ErrorRedactor {
   values(): readonly unknown[];
   /** Returns a batch's errors with its `values` removed. A job's redactor is never in a batch. */
   redactAll?(errors: readonly unknown[], values: readonly unknown[]): unknown[];
-  /** Notes that `redactAll` has removed this message's values from an error, to save a search. */
-  noteRedacted?(error: unknown): void;
+  /** Notes that `redactAll` has removed a batch's `values` from an error, to save a search. */
+  noteRedacted?(error: unknown, values: readonly unknown[]): void;
   /** Set if whatever a job's handler makes of these values must be encrypted, by this plugin. */
   readonly encryption?: TextEncryption | undefined;
 }
@@ -473,7 +473,7 @@ export class MessageContext implements HandlerContext {
     return (ctx, error) => {
       if (!redactedByError.has(error)) addErrors([error]);
       const redacted = redactedByError.get(error);
-      for (const redact of ctx.#parts.errorRedactors) redact.noteRedacted?.(redacted);
+      for (const redact of ctx.#parts.errorRedactors) redact.noteRedacted?.(redacted, values);
       return redacted;
     };
   }

@@ -6,7 +6,7 @@
  * @level quick
  */
 
-import { BabelQueue, memory } from "@bq/core";
+import { BabelQueue, memory, type Plugin } from "@bq/core";
 import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { mapProvider } from "@bq/core/schema";
 import assert from "node:assert/strict";
@@ -23,14 +23,21 @@ interface Item {
 }
 
 /** Runs one batch with an item for each address, and returns the errors of its `failed` events. */
-async function failBatch(handler: (items: readonly Item[]) => void): Promise<Error[]> {
+async function failBatch(
+  handler: (items: readonly Item[]) => void,
+  inner?: Plugin,
+): Promise<Error[]> {
   const errors: Error[] = [];
   const bq = new BabelQueue(memory(), {
     onEvent: (event) => void (event.type === "failed" && errors.push(event.error as Error)),
   });
   const schemas = mapProvider({ [URN]: { properties: { email: { "x-gdpr-sensitive": true } } } });
   bq.use(gdpr({ schemas, cipher: new AesGcmCipher(new Uint8Array(32)) }));
-  bq.handleBatch<Item["data"]>(URN, handler, { maxSize: EMAILS.length, maxWaitMs: 30_000 });
+  if (inner) bq.use(inner);
+  bq.handleBatch<Item["data"]>(URN, handler, {
+    maxSize: EMAILS.length,
+    maxWaitMs: 30_000,
+  });
   await bq.publishMany(EMAILS.map((email, index) => ({ message: URN, data: { index, email } })));
   await bq.consume({ maxMessages: EMAILS.length }).finally(() => bq.close());
   return errors;
@@ -93,4 +100,27 @@ test("errors that are too large for one search are all kept whole and redacted",
   assert.deepEqual(redacted, errors.map((_, row) => `${fillerOf(row)} [redacted]`));
   // A search ends after 524,288 characters, which is 18 of these errors.
   assert.equal(searches(), 3);
+});
+
+test("a value that a middleware adds to a redacted error's message is redacted too", async () => {
+  const annotate: Plugin = {
+    name: "annotate",
+    handle: (ctx, next) =>
+      next().catch((error) => {
+        error.message += ` for ${(ctx.data as { email: string }).email}`;
+        throw error;
+      }),
+  };
+  const errors = await failBatch((items) => {
+    for (const item of items) item.fail(new Error("down"));
+  }, annotate);
+
+  assert.deepEqual(errors.map(({ message }) => message), EMAILS.map(() => "down for [redacted]"));
+
+  // All items share a thrown error, so each item's middleware adds its address to the same message.
+  const sharedErrors = await failBatch(() => {
+    throw new Error("down");
+  }, annotate);
+  assert.equal(sharedErrors.length, EMAILS.length);
+  for (const { message } of sharedErrors) assert.match(message, /^down( for \[redacted\])+$/);
 });

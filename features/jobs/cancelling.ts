@@ -29,7 +29,13 @@ import { NonRetriableError } from "../../core/errors.ts";
 import { projectionOf } from "../../core/projection.ts";
 import { decodeTimer } from "../companion/timers/timer.ts";
 import { type Groups, type Part, partIdsIn } from "./groups.ts";
-import { holdsId, isFinal, type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
+import {
+  holdsId,
+  isFinal,
+  type JobRecord,
+  UNFINISHED_RETENTION_MS,
+  wasDropped,
+} from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import { belongsToOtherStart } from "./starts.ts";
 
@@ -51,15 +57,16 @@ export async function cancelJob(records: Records, groups: Groups, id: string): P
 /**
  * Cancels a job's parts, one level at a time. It descends through finished parts too, because their
  * own parts may still wait. A part that splits meanwhile either is found with its parts, or finds
- * the cancel and stores none.
+ * the cancel and stores none. Parts that an operator has dropped are cancelled too, so that an
+ * import of their messages cannot run them.
  */
 async function cancelParts(records: Records, parent: JobRecord): Promise<void> {
-  // Writes that pass the same object as their key may be batched into one call of the store.
-  const batchKey = {};
+  // Writes that pass the same object as their `batchKey` may be batched into one call of the store.
+  const options = { batchKey: {}, includesDropped: true };
   const cancelledParents: Part[] = [];
   for (let ids = partIdsIn(parent); ids.length > 0;) {
     const parts = await Promise.all(
-      ids.map(async (id) => ({ id, ...(await markCancelled(records, id, batchKey)).found })),
+      ids.map(async (id) => ({ id, ...(await markCancelled(records, id, options)).found })),
     );
     for (const part of parts) {
       const { group, state } = part.record!;
@@ -204,7 +211,7 @@ function readCreatedAt(body: Uint8Array): number | null | undefined {
 async function markCancelled(
   records: Records,
   id: string,
-  batchKey?: object,
+  { batchKey, includesDropped }: { batchKey?: object; includesDropped?: boolean } = {},
 ): Promise<{ found: VersionedRecord; wasUnfinished: boolean }> {
   let original: JobRecord | undefined;
   const job = await records.change(
@@ -219,6 +226,10 @@ async function markCancelled(
       if (record?.state === "cancelled" && record.parentId === undefined) {
         if (updatedAtMs <= lastCancelTime(record)!) return undefined;
         return { record: { ...record, cancelledAtMs: updatedAtMs, expiresAtMs } };
+      }
+      if (includesDropped && wasDropped(record)) {
+        const cancel = { state: "cancelled", isDropped: true, updatedAtMs, expiresAtMs } as const;
+        return { record: { ...record!, ...cancel } };
       }
       if (isFinal(record?.state)) return undefined;
       // An unknown id probably has no message, so mark it as dropped to allow an immediate publish.

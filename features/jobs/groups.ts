@@ -278,7 +278,7 @@ export class Groups {
     // A part on the parent's own queue has waited behind that queue's backlog, so the parent need
     // not wait again. Other parents join the tail, or slow ones would run newest first.
     const takesPlaceOfPart = changes.some(([, , receivedFrom]) => receivedFrom === parent.queue);
-    return { record, timers: await this.#buildEarlierTimer(parent, takesPlaceOfPart) };
+    return { record, timers: await this.buildEarlierTimer(parent, takesPlaceOfPart) };
   }
 
   /**
@@ -319,7 +319,7 @@ export class Groups {
    * Returns the parent's timer, due as soon as the parent's own delay allows. The list is empty if
    * the timer is gone, or is due by then anyway.
    */
-  async #buildEarlierTimer(
+  async buildEarlierTimer(
     { timerId, group }: JobRecord,
     takesPlaceOfPart: boolean,
   ): Promise<StoredTimer[]> {

@@ -40,6 +40,9 @@ export type Retention = Pick<JobsOptions, "keepMs" | "keepFailedMs">;
 /** Maximum length of a job's id, so that it fits into a timer's id. */
 export const MAX_ID_LENGTH = 200;
 
+/** The error of a dropped job. `wasDropped` recognizes stored records by it, so never change it. */
+export const DROPPED_ERROR = "An operator has dropped its message";
+
 const MAX_BYTES_BY_FIELD = { result: 1_048_576, progress: 4_096 } as const;
 /** A parent holds all its parts' results in memory, so they share this many bytes equally. */
 const MAX_BYTES_OF_ALL_PARTS = 64 * 1_048_576;
@@ -157,6 +160,11 @@ export function isUsableId(id: string): boolean {
 
 export function isFinal(state: JobState | undefined): boolean {
   return state === "done" || state === "failed" || state === "cancelled";
+}
+
+/** Returns true if a job has failed because an operator dropped its message or timer. */
+export function wasDropped(record: JobRecord | undefined): boolean {
+  return record?.state === "failed" && record.error?.message === DROPPED_ERROR;
 }
 
 /**

@@ -15,14 +15,12 @@ import { linkOf } from "../../companion/admin.ts";
 import { versionOf } from "../../companion/timers/versions.ts";
 import { failJobOfMessage } from "../../jobs/ending.ts";
 import { Groups } from "../../jobs/groups.ts";
+import { DROPPED_ERROR } from "../../jobs/record_format.ts";
 import { Records } from "../../jobs/record_store.ts";
 import { seedOf } from "../../jobs/split_messages.ts";
 import { tryOptionalQuery } from "../model/location.ts";
 import type { ParsedMessage } from "../model/message.ts";
 import { hasCompanion } from "../reading/timers.ts";
-
-/** The error of a dropped job. An import recognizes stored records by it, so it must not change. */
-export const DROPPED_ERROR = "An operator has dropped its message";
 
 /** The job-related part of a drop plan. It is empty if the store has no job records. */
 export interface DroppedJobs {

@@ -19,7 +19,7 @@ import { cancelJob as cancel } from "../../jobs/cancelling.ts";
 import { CommittedJobs } from "../../jobs/committed_jobs.ts";
 import { endedWithoutFailureFlagsOf, Groups, partIdsIn } from "../../jobs/groups.ts";
 import type { StoredRow } from "../../jobs/outbox_rows.ts";
-import { DEFAULT_KEEP_MS, isFinal, type JobRecord } from "../../jobs/record_format.ts";
+import { DEFAULT_KEEP_MS, isFinal, type JobRecord, wasDropped } from "../../jobs/record_format.ts";
 import { Records } from "../../jobs/record_store.ts";
 import { Sealed } from "../../jobs/sealed.ts";
 import { createUrnMatcher } from "../filter/term.ts";
@@ -33,7 +33,6 @@ import { findWaitingRow, outboxStore } from "../reading/outbox_jobs.ts";
 import { queueList } from "../reading/queues.ts";
 import { untilAborted } from "../reading/timers.ts";
 import { workersIn } from "../reading/workers.ts";
-import { DROPPED_ERROR } from "./dropped_jobs.ts";
 import { findWaitingAncestors, startsImmediately } from "./waiting_ancestors.ts";
 
 /**
@@ -275,7 +274,7 @@ async function findFailedAncestor(
     seenIds.add(nextId);
     const ancestor = await readVisible(nextId);
     // A job whose message an operator has dropped has nothing left to retry.
-    if (ancestor?.error?.message === DROPPED_ERROR) break;
+    if (wasDropped(ancestor)) break;
     if (ancestor?.state === "failed") failedAncestorId = nextId;
     nextId = ancestor?.parentId;
   }

@@ -6,8 +6,8 @@
  */
 
 import { partIdsOf } from "../../jobs/groups.ts";
+import { wasDropped } from "../../jobs/record_format.ts";
 import { isInQueues } from "../model/job_records.ts";
-import { DROPPED_ERROR } from "./dropped_jobs.ts";
 import type { Retry, RetryChoice } from "./retry_choice.ts";
 
 /** A warning names at most this many jobs. */
@@ -23,7 +23,7 @@ export function parentWarnings(
   // A redriven part stays `failed` until it starts, so it looks like one whose dead letter is lost.
   const { dropped = [], maybeQueued = [] } = Object.groupBy(
     choice.unretriableParts,
-    (id) => wasDropped(choice, id) ? "dropped" : "maybeQueued",
+    (id) => wasDropped(choice.recordsById.get(id)) ? "dropped" : "maybeQueued",
   );
   return [
     ...dropped.length > 0
@@ -33,11 +33,6 @@ export function parentWarnings(
     ...omittedParentWarnings(choice, retriedIds, queues),
     ...missingPartWarnings(choice, retries, retriedIds, maybeQueued.length === 0),
   ];
-}
-
-function wasDropped({ recordsById }: RetryChoice, id: string): boolean {
-  const record = recordsById.get(id);
-  return record?.state === "failed" && record.error?.message === DROPPED_ERROR;
 }
 
 function maybeQueuedWarning(partIds: readonly string[]): string {
@@ -113,7 +108,7 @@ function findObstacle(
     const state = choice.recordsById.get(partId)?.state;
     if (state === undefined) return `the part '${partId}' has expired`;
     if (state === "cancelled") return `the part '${partId}' was cancelled`;
-    if (choice.unretriableParts.has(partId) && wasDropped(choice, partId)) {
+    if (choice.unretriableParts.has(partId) && wasDropped(choice.recordsById.get(partId))) {
       return `the part '${partId}' was dropped`;
     }
   }

@@ -1,6 +1,6 @@
 /**
  * Compares the timers of an import with the companion's store, to warn about those that cannot be
- * stored or would run late.
+ * stored.
  *
  * @module
  */
@@ -10,7 +10,7 @@ import { linkOf } from "../../companion/admin.ts";
 import { findBlockedTimers, MAX_IDS_PER_FIND } from "../../companion/timer_changes.ts";
 import { tryOptionalQuery } from "../model/location.ts";
 import type { ParsedMessage } from "../model/message.ts";
-import { findDroppedParents, type ImportedTimer, toImportedTimer } from "./restored_jobs.ts";
+import { type ImportedTimer, toImportedTimer } from "./restored_jobs.ts";
 
 /** Returns the text about blocked timers, for both the plan's warning and the report's error. */
 export function describeBlockedTimers(count: number): string {
@@ -26,8 +26,6 @@ export class TimerReview {
   readonly #unchecked: ImportedTimer[] = [];
   #isStoreReachable = true;
   #blockedCount = 0;
-  #parentCount = 0;
-  #firstParent: ImportedTimer | undefined;
 
   constructor(bq: BabelQueue, signal: AbortSignal | undefined) {
     this.#bq = bq;
@@ -46,31 +44,18 @@ export class TimerReview {
   async checkBatch(): Promise<void> {
     const timers = this.#unchecked.splice(0);
     if (timers.length === 0 || !this.#isStoreReachable) return;
-    const found = await tryOptionalQuery(this.#bq, this.#signal, async () => {
-      const link = await linkOf(this.#bq);
-      return await Promise.all([findBlockedTimers(link, timers), findDroppedParents(link, timers)]);
-    });
-    this.#isStoreReachable = found !== undefined;
-    if (found === undefined) return;
-    const [blocked, parents] = found;
-    this.#blockedCount += blocked.length;
-    this.#parentCount += parents.length;
-    this.#firstParent ??= parents[0];
+    const blocked = await tryOptionalQuery(
+      this.#bq,
+      this.#signal,
+      async () => await findBlockedTimers(await linkOf(this.#bq), timers),
+    );
+    this.#isStoreReachable = blocked !== undefined;
+    this.#blockedCount += blocked?.length ?? 0;
   }
 
   /** Checks the remaining timers, and returns the warnings about all of them. */
   async result(): Promise<string[]> {
     await this.checkBatch();
-    const warnings: string[] = [];
-    if (this.#blockedCount > 0) warnings.push(`${describeBlockedTimers(this.#blockedCount)}.`);
-    if (this.#firstParent !== undefined) {
-      const { queue, messageId } = this.#firstParent;
-      warnings.push(
-        "A dropped parent job stays 'failed' after an import, and does not start until its " +
-          `deadline. This affects ${this.#parentCount} of the plan's timers. Once a parent's ` +
-          `parts have finished, start it yourself, as in 'bq timers now ${queue} ${messageId}'.`,
-      );
-    }
-    return warnings;
+    return this.#blockedCount > 0 ? [`${describeBlockedTimers(this.#blockedCount)}.`] : [];
   }
 }

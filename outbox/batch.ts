@@ -16,7 +16,7 @@
  * @module
  */
 
-import { BabelQueueError } from "../core/errors.ts";
+import { BabelQueueError, DeferError } from "../core/errors.ts";
 import { encodeUtf8 } from "../core/text.ts";
 import { asError } from "../core/thrown.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
@@ -47,6 +47,8 @@ export interface Outcome {
   readonly published: string[];
   /** Rows to retry after a delay, or to park. */
   readonly failed: OutboxFailure[];
+  /** Jobs' rows that cannot start yet. They are retried after a delay, but have not failed. */
+  readonly postponed: OutboxFailure[];
   /**
    * Ids of the rows to release unchanged, without counting an attempt. They were never sent, were
    * sent during an outage, or failed together with other rows and were not resent alone.
@@ -120,7 +122,7 @@ export class BatchPublisher {
     markFinishedRows: (outcome: Outcome) => Promise<void>,
     stop?: RelayStop,
   ): Promise<Outcome> {
-    const outcome: Outcome = { token, published: [], failed: [], toRelease: [] };
+    const outcome: Outcome = { token, published: [], failed: [], postponed: [], toRelease: [] };
     const publishableRows = records.filter((record) => this.#validateOrPark(record, outcome));
     const { leaseMs, timeoutMs } = this.#options;
     // Do not send if the lease could expire before the broker answers.
@@ -270,9 +272,12 @@ export class BatchPublisher {
   ): Promise<void> {
     const failures = await startJobRows(this.#client, rows, this.#options.timeoutMs, signal);
     for (const [index, failure] of failures.entries()) {
-      if (failure) {
-        this.#recordFailure({ ...failure, record: rows[index]!, uncertain: false }, outcome);
-      }
+      const record = rows[index]!;
+      if (failure?.error instanceof DeferError) {
+        // Store no error, because readers of the job would report it as the cause of a stall.
+        const retryInMs = failure.error.delayMs;
+        outcome.postponed.push({ id: record.id, error: "", counted: false, retryInMs });
+      } else if (failure) this.#recordFailure({ ...failure, record, uncertain: false }, outcome);
     }
     this.#recordPublished(rows.filter((_, index) => failures[index] === undefined), outcome);
   }

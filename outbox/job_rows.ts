@@ -19,7 +19,8 @@ export function isJobRow({ queue, body }: Pick<OutboxRecord, "queue" | "body">):
 
 /**
  * Starts the jobs of some rows, and never rejects. Returns undefined for each row that is finished
- * with. A start that completes after the timeout is harmless, because a row starts only one job.
+ * with. A failure whose error is a `DeferError` only postpones its row, whatever its `kind`. A start
+ * that completes after the timeout is harmless, because a row starts only one job.
  *
  * @param signal Aborts when the relay is forced to stop.
  */

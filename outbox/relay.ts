@@ -67,6 +67,7 @@ export interface OutboxRelayHealth {
 
 /** The counts for one batch, and the error of a broker outage during that batch, if any. */
 interface BatchResult extends Omit<OutboxRelayResult, "attempted"> {
+  readonly postponed: number;
   readonly outage: Error | undefined;
 }
 
@@ -238,10 +239,11 @@ export class OutboxRelay {
     return { published, failed, attempted: published + failed };
   }
 
-  /** Publishes a batch and marks its rows. Adds the ids of failed rows to `failedIds`. */
+  /** Publishes a batch and marks its rows. Adds its failed and postponed rows to `failedIds`. */
   async #publishAndMark(batch: Batch, failedIds?: Set<string>): Promise<BatchResult> {
     let published = 0;
     let failed = 0;
+    let postponed = 0;
     // The publisher may call this before the batch is done. Each call takes its rows out of
     // `outcome`, so that none is marked or counted twice.
     const markFinishedRows = async (outcome: Outcome): Promise<void> => {
@@ -249,13 +251,14 @@ export class OutboxRelay {
       published += ids.length;
       if (ids.length > 0) await this.#store.published(ids);
       failed += outcome.failed.length;
-      for (const { id } of outcome.failed) failedIds?.add(id);
+      postponed += outcome.postponed.length;
+      for (const { id } of [...outcome.failed, ...outcome.postponed]) failedIds?.add(id);
       await this.#markFailedAndRelease(outcome);
     };
     const outcome = await this.#batchPublisher.publish(batch, markFinishedRows);
     await markFinishedRows(outcome);
     if (outcome.markError !== undefined) throw outcome.markError;
-    return { published, failed, outage: outcome.outage };
+    return { published, failed, postponed, outage: outcome.outage };
   }
 
   /**
@@ -297,7 +300,7 @@ export class OutboxRelay {
         if (result.outage !== undefined && result.published === 0) throw result.outage;
         published += result.published;
         failed += result.failed;
-        if (result.published + result.failed === 0 && hold === undefined) break;
+        if (result.published + result.failed + result.postponed === 0 && hold === undefined) break;
         shouldHoldFailedRows ||= result.published === 0;
         // With `maxPasses`, a claim that was not cut ends its batch, however few rows it had.
         rowsLeft -= maxPasses === 0 || batch.isCut ? batch.records.length : limit;
@@ -468,8 +471,11 @@ export class OutboxRelay {
     await this.#markFailedAndRelease(outcome);
   };
 
-  async #markFailedAndRelease({ token, failed, toRelease: untried }: Outcome): Promise<void> {
+  async #markFailedAndRelease(
+    { token, failed, postponed, toRelease: untried }: Outcome,
+  ): Promise<void> {
     if (failed.length > 0) await this.#store.failed(token, failed.splice(0));
+    if (postponed.length > 0) await this.#store.failed(token, postponed.splice(0));
     if (untried.length > 0) await this.#store.release(token, untried.splice(0));
   }
 

@@ -187,7 +187,7 @@ export interface OutboxClaim {
 export interface OutboxFailure {
   /** The row's id. */
   readonly id: string;
-  /** The reason, without a stack or secrets. */
+  /** The reason, without a stack or secrets. It is `""` if the row only has to wait. */
   // Only the error's name and message are stored. Contract: C226.
   readonly error: string;
   /** True if the failure counts as an attempt. A broker outage does not. */

@@ -17,6 +17,7 @@ import {
 } from "../../runtime/api/context.ts";
 import { isInstruction } from "../../runtime/delivery/outage.ts";
 import type { SqlTransaction } from "../../internal/sql/executor.ts";
+import type { JobTransactionState } from "../../internal/util/job_transaction.ts";
 import { isReadOnly } from "../../internal/util/sql_errors.ts";
 import { callAsPromise, firstOf } from "../../internal/util/timeouts.ts";
 import { boundedTransaction } from "./bounded_transaction.ts";
@@ -115,7 +116,7 @@ export function withTransaction<
 ): (data: Data, ctx: Context) => unknown {
   checkStore(store, [...CLAIMING_STORE_METHODS, "complete"]);
   const settings = resolveOptions(options);
-  return async (data, ctx) => {
+  const wrappedHandler = async (data: Data, ctx: Context): Promise<unknown> => {
     if (Array.isArray(data) && !("messageId" in ctx)) {
       const reason = "it marks one message; use 'handle', or the plugin 'idempotent'";
       throw new BabelQueueError(
@@ -135,15 +136,22 @@ export function withTransaction<
     const ownIdentity = identify(ctx, settings.key);
     const heldClaim = findHeldClaim(ctx, store, settings.key && ownIdentity?.id);
     const snapshot = takeSnapshot(data);
+    const job = jobHandledBy(wrappedHandler, ctx);
     const transact = async (): Promise<TransactionEnd> => {
       let result: unknown;
       let handlerRan = false;
       const runHandler = async (tx: SqlTransaction<Client>): Promise<void> => {
         handlerRan = true;
-        const call = handler(data, ctx, tx);
-        // An abort rolls the transaction back without waiting for the handler.
-        if (isWorkerContext(ctx)) ctx["~run"].permits?.holdDuring(call);
-        result = await call;
+        if (job) job.transaction = tx;
+        try {
+          const call = handler(data, ctx, tx);
+          // An abort rolls the transaction back without waiting for the handler.
+          if (isWorkerContext(ctx)) ctx["~run"].permits?.holdDuring(call);
+          result = await call;
+        } finally {
+          // A custom executor may use the same client for another caller's transaction.
+          if (job?.transaction === tx) job.transaction = undefined;
+        }
       };
       const work = (claim?: Claim): Promise<void> =>
         runInTransaction(
@@ -162,6 +170,17 @@ export function withTransaction<
     const id = (heldClaim ?? ownIdentity)?.id;
     return await runOncePerMark(ctx, { store, id, handler, data, snapshot, settings }, transact);
   };
+  return wrappedHandler;
+}
+
+/**
+ * Returns the running job if `handler` is its whole handler. Any other job may work on after the
+ * commit, so a publish of its id in the transaction is a duplicate, and not its next run.
+ */
+function jobHandledBy(handler: unknown, ctx: HandlerContext): JobTransactionState | undefined {
+  if (!isWorkerContext(ctx)) return undefined;
+  const job = ctx["~run"].job as JobTransactionState | undefined;
+  return job?.handler === handler ? job : undefined;
 }
 
 /** Runs the handler and writes the mark in one transaction, which `ctx.signal` can abort. */

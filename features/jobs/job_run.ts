@@ -13,6 +13,7 @@
 
 import { BabelQueueError } from "../../core/errors.ts";
 import { type Projection, projectionOf } from "../../core/projection.ts";
+import type { JobTransactionState } from "../../internal/util/job_transaction.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { MAX_DELAY_MS } from "../../runtime/api/retry.ts";
 import { versionOf } from "../companion/timers/versions.ts";
@@ -68,7 +69,7 @@ interface Progress {
   isStored: boolean;
 }
 
-export class JobRun implements MessageOfJob {
+export class JobRun implements MessageOfJob, JobTransactionState {
   /** The record and its version, as this run last read or wrote them. */
   storedJob: VersionedRecord;
   /** True once a write of this run has completed, even if it had nothing to change. */
@@ -83,6 +84,8 @@ export class JobRun implements MessageOfJob {
   sealer: Sealer | undefined;
   /** A parent's done parts, as read before its handler. The next poll discards them as stale. */
   recentParts: readonly Part[] | undefined;
+  handler: unknown;
+  transaction: JobTransactionState["transaction"];
   readonly #records: Records;
   readonly #ctx: MessageContext;
   readonly #retention: Retention;

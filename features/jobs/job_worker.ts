@@ -294,7 +294,9 @@ export class JobWorker {
   }
 
   callHandler(route: JobRoute, data: unknown, ctx: MessageContext): Promise<void> {
-    return this.#handlerCalls.call(route, data, ctx, ctx["~run"].job as JobRun | undefined);
+    const run = ctx["~run"].job as JobRun | undefined;
+    if (run) run.handler = route.handler;
+    return this.#handlerCalls.call(route, data, ctx, run);
   }
 
   /**

@@ -263,7 +263,9 @@ export class Jobs {
    * except for parts that an earlier call failed to store. A failed or cancelled job is restarted,
    * unless `restart` is false. With `restart: "finished"`, a done job is restarted too.
    *
-   * With `transaction`, it only writes a row to the outbox. A relay applies those rules later.
+   * With `transaction`, it only writes a row to the outbox. A relay applies those rules later. If a
+   * job's whole handler is `withTransaction(...)`, it may publish its own id in that transaction,
+   * with `restart: "finished"`. That run starts after the job's end, unless the job is cancelled.
    *
    * @param message The URN, or a definition whose schema the data must satisfy.
    * @param data The payload.

@@ -15,14 +15,20 @@
  * A row is _spent_, and starts nothing, if it is older than the last cancel of its id, or if the
  * job's record lists its token in `spentRows`. A start lists its row, because a relay that dies
  * before it deletes the row repeats it. A cancel lists the rows that it finds. For any other row, two
- * servers' clocks decide, so a relay parks it instead of deleting it if the times are close.
+ * servers' clocks decide, so a relay parks it instead of deleting it if the times are close, or if
+ * the row's age in the table shows that a clock is wrong.
+ *
+ * A job whose whole handler is `withTransaction` may commit its own id as its _next run_. That row
+ * is visible just before the job's end is stored, when it would be dropped as a duplicate. So it
+ * names the job in `follows`, and waits in the table while that job is unfinished. If that job is
+ * cancelled, the row is spent, even if it was written after the cancel.
  *
  * `outbox_model_test.ts` checks this protocol under rollbacks, cancels and crashing relays.
  *
  * @module
  */
 
-import { BabelQueueError } from "../../core/errors.ts";
+import { BabelQueueError, DeferError } from "../../core/errors.ts";
 import { projectionOf } from "../../core/projection.ts";
 import { encodeUtf8 } from "../../core/text.ts";
 import { codeOf, orUndefined } from "../../core/thrown.ts";
@@ -33,7 +39,10 @@ import type { NewMessage } from "../../runtime/api/internals.ts";
 import { lastCancelTime } from "./cancelling.ts";
 import { type Message, type PreparedMessage, type Restart, shouldStart } from "./new_job.ts";
 import { keyInTransactionError, transactionError } from "./option_checks.ts";
+import { isFinal, type JobRecord } from "./record_format.ts";
 import type { VersionedRecord } from "./record_store.ts";
+import { findRunInTransaction } from "./running_jobs.ts";
+import { belongsToOtherStart } from "./starts.ts";
 import type { JobPublishOptions } from "./types.ts";
 
 const ROW_HEADER = "bq-job-row";
@@ -47,6 +56,10 @@ const MAX_SPENT_ROWS = 20;
 /** How far the clock of a publisher may be behind that of a canceller without the loss of a job. */
 const MAX_CLOCK_SKEW_MS = 60_000;
 
+/** The bounds of the interval at which a next run checks whether its job has ended. */
+const MIN_NEXT_RUN_WAIT_MS = 10;
+const MAX_NEXT_RUN_WAIT_MS = 1_000;
+
 /** Readers recognize a row by this part of its stored error, so the text must not change. */
 const CLOSE_CANCEL_REASON = "its id was cancelled so soon after the publish";
 
@@ -59,7 +72,18 @@ export interface JobRow {
   readonly restart: Restart;
   /** The message's `created_at`. */
   readonly createdAtMs: number;
+  /** For a next run: the message version of the job that committed it, or `""` if that has none. */
+  readonly follows?: string | undefined;
 }
+
+/** A row that a relay has claimed. */
+export interface ClaimedRow extends JobRow {
+  /** How long the row has been in the table, by the database's clock. `Infinity` if unknown. */
+  readonly ageMs: number;
+}
+
+/** What a relay has read from the table for a job's row. */
+export type RowColumns = Pick<OutboxRecord, "body" | "headers" | "delayMs" | "ageMs">;
 
 /** A row as readers find it in the table. `lastError` is `""` if no relay has failed to start it. */
 export interface StoredRow extends JobRow {
@@ -80,9 +104,12 @@ export function writeRow(
     throw transactionError("there is no outbox. Use new Jobs(bq, { outbox })");
   }
   const { clock } = outbox["~client"];
+  const follows = restart === "finished"
+    ? findRunInTransaction(options.messageId!, transaction)?.messageVersion
+    : undefined;
   const format = {
     placeOf: () => ({ queue: JOB_ROW_QUEUE, key: options.messageId }),
-    encode: (encoded: NewMessage) => encodeRow(encoded, restart, clock.now()),
+    encode: (encoded: NewMessage) => encodeRow(encoded, { restart, follows }, clock.now()),
     allowsLoneSurrogate: true,
   };
   return outbox["~publishAs"](format, transaction, message, data, options);
@@ -91,12 +118,12 @@ export function writeRow(
 /** @throws {BabelQueueError} `invalid_option` if a plugin has given the message a key. */
 function encodeRow(
   { id, queue, urn, body, headers, key, delayMs }: NewMessage,
-  restart: Restart,
+  { restart, follows }: Pick<JobRow, "restart" | "follows">,
   nowMs: number,
 ): OutboxDetails & { readonly body: string; readonly queue: string } {
   if (key !== undefined) throw keyInTransactionError();
   const createdAtMs = projectionOf(body)?.createdAtMs ?? nowMs;
-  const row: JobRow = { token: uuid(), id, queue, urn, restart, createdAtMs };
+  const row: JobRow = { token: uuid(), id, queue, urn, restart, createdAtMs, follows };
   return {
     queue: JOB_ROW_QUEUE,
     key: id,
@@ -126,8 +153,8 @@ export function jobRowsIn(stored: RowsOfKey): StoredRow[] {
 
 /** @throws {BabelQueueError} `invalid_option` if the row does not describe a job. */
 export function decodeRow(
-  { body, headers: storedHeaders, delayMs }: Pick<OutboxRecord, "body" | "headers" | "delayMs">,
-): { readonly row: JobRow; readonly message: PreparedMessage } {
+  { body, headers: storedHeaders, delayMs, ageMs = Infinity }: RowColumns,
+): { readonly row: ClaimedRow; readonly message: PreparedMessage } {
   const row = jobRowIn(storedHeaders);
   if (row === undefined) {
     const reason = `its row has no valid header '${ROW_HEADER}'`;
@@ -142,18 +169,40 @@ export function decodeRow(
     ...(Object.keys(headers).length > 0 && { headers }),
     ...(delayMs !== undefined && { delayMs }),
   };
-  return { row, message };
+  return { row: { ...row, ageMs }, message };
 }
 
 export function isSpent(row: JobRow, { record, expiredCancel }: VersionedRecord): boolean {
   const lastRecord = record ?? expiredCancel;
   return lastRecord?.spentRows?.includes(row.token) === true ||
+    (lastRecord?.state === "cancelled" && isNextRunOf(row, lastRecord)) ||
     row.createdAtMs < (lastCancelTime(lastRecord) ?? -Infinity);
 }
 
+/** A record without a version matches any next run, because an operator's retry removes the version. */
+function isNextRunOf({ follows }: JobRow, record: JobRecord): boolean {
+  return follows !== undefined && !belongsToOtherStart(record, { messageVersion: follows });
+}
+
+/** Returns true if the row is the next run of a job that has not ended yet. */
+export function awaitsEndOfJob(row: JobRow, { record }: VersionedRecord): boolean {
+  return record !== undefined && !isFinal(record.state) && isNextRunOf(row, record);
+}
+
+/** Returns the error that makes a relay try a next run again, after a quarter of the row's age. */
+export function postponeNextRun({ id, ageMs }: ClaimedRow): DeferError {
+  const waitMs = Math.min(Math.max(MIN_NEXT_RUN_WAIT_MS, ageMs / 4), MAX_NEXT_RUN_WAIT_MS);
+  return new DeferError(Math.ceil(waitMs), `job '${id}' has not ended yet`);
+}
+
 /** @throws {BabelQueueError} `invalid_option` if a row may be spent only because clocks differ. */
-export function assertSurelySpent(row: JobRow, job: VersionedRecord, nowMs: number): void {
-  if (!wouldStart({ ...row, createdAtMs: row.createdAtMs + MAX_CLOCK_SKEW_MS }, job, nowMs)) return;
+export function assertSurelySpent(row: ClaimedRow, job: VersionedRecord, nowMs: number): void {
+  // A row that is younger than the tolerance cannot precede a cancel by more than that, whatever
+  // its publisher's clock says.
+  const maxSkewMs = row.ageMs < MAX_CLOCK_SKEW_MS ? Infinity : MAX_CLOCK_SKEW_MS;
+  const laterRow = { ...row, createdAtMs: row.createdAtMs + maxSkewMs };
+  if (isSpent(laterRow, job)) return;
+  if (!wouldStart(laterRow, job, nowMs) && !awaitsEndOfJob(laterRow, job)) return;
   throw new BabelQueueError(
     "invalid_option",
     `Cannot start job '${row.id}' from the outbox: ${CLOSE_CANCEL_REASON} ` +

@@ -46,7 +46,14 @@ import {
   toPublishError,
   withMessageVersion,
 } from "./new_job.ts";
-import { assertSurelySpent, isSpent, type JobRow, withSpentRow } from "./outbox_rows.ts";
+import {
+  assertSurelySpent,
+  awaitsEndOfJob,
+  type ClaimedRow,
+  isSpent,
+  postponeNextRun,
+  withSpentRow,
+} from "./outbox_rows.ts";
 import { PendingSend } from "./pending_send.ts";
 import { holdsId, type JobRecord } from "./record_format.ts";
 import type { Records, VersionedRecord, Write } from "./record_store.ts";
@@ -67,7 +74,7 @@ interface Start {
   readonly timeoutMs: number;
   readonly signal?: AbortSignal | undefined;
   /** The outbox row that the job comes from. */
-  readonly row?: JobRow;
+  readonly row?: ClaimedRow;
   /** Starts that pass the same object may share their calls of the store. */
   readonly batchKey?: object;
 }
@@ -134,8 +141,12 @@ export class JobPublisher {
     }
   }
 
-  /** Starts the job of an outbox row, unless the row is spent or a duplicate. */
-  async startRow(row: JobRow, message: PreparedMessage, batchKey: object): Promise<void> {
+  /**
+   * Starts the job of an outbox row, unless the row is spent or a duplicate.
+   *
+   * @throws {DeferError} if the row must wait for the end of the job that committed it.
+   */
+  async startRow(row: ClaimedRow, message: PreparedMessage, batchKey: object): Promise<void> {
     const timeoutMs = DEFAULT_TIMEOUT_MS;
     const start = { restart: row.restart, timeoutMs, hasGivenId: true, row, batchKey };
     // The message has no key, so it never takes the route `ordered`.
@@ -169,6 +180,7 @@ export class JobPublisher {
         return undefined;
       }
       if (!shouldStart(prepared, existingJob.record, records.now(), restart)) {
+        if (row !== undefined && awaitsEndOfJob(row, existingJob)) throw postponeNextRun(row);
         if (!this.#mayStillBeUndone(prepared, existingJob.record!, timeoutMs)) return undefined;
         await this.#awaitConnection(id, timeoutMs, signal);
         continue;

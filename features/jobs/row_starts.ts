@@ -12,7 +12,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { asError, codeOf } from "../../core/thrown.ts";
 import { sleep } from "../../internal/util/timeouts.ts";
 import type { JobRowFailure, JobRowStarter } from "../../runtime/api/internals.ts";
-import { decodeRow } from "./outbox_rows.ts";
+import { decodeRow, type RowColumns } from "./outbox_rows.ts";
 import type { JobPublisher } from "./publishing.ts";
 import type { Records } from "./record_store.ts";
 
@@ -32,7 +32,7 @@ export class RowStarts {
     this.#publisher = publisher;
   }
 
-  async start(...[rows]: Parameters<JobRowStarter>): ReturnType<JobRowStarter> {
+  async start(rows: readonly RowColumns[]): ReturnType<JobRowStarter> {
     const { calls } = this.#records.link;
     if (calls.isDown) await (this.#probeWait ??= this.#probe());
     const knownError = calls.isDown ? calls.error : undefined;

@@ -124,7 +124,7 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
     .action(async (id) => {
       const bq = await session.companionClient("show a job");
       const job = await requireJob(session, bq, id, "show", await session.outboxForJobs());
-      if (out.json) out.jsonLine(job);
+      if (out.json) out.jsonLine({ ...job, outboxError: formatOutboxError(out, job) });
       else printJob(session, bq, job);
     });
 
@@ -243,6 +243,10 @@ function formatError(out: Session["out"], { error }: JobDetails): string | undef
   return error && out.redact(oneLineError(`${error.name}: ${error.message}`));
 }
 
+function formatOutboxError(out: Session["out"], { outboxError }: JobDetails): string | undefined {
+  return outboxError && out.redact(oneLineError(outboxError.message));
+}
+
 /** A terminal truncates long cells, so there the error's message comes before its class name. */
 function errorColumns({ out, io }: Session, jobs: readonly JobDetails[]): Column<JobDetails>[] {
   const cell = (job: JobDetails): string =>
@@ -289,7 +293,7 @@ function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
     URN: job.urn,
     Queue: job.queue,
     State: sinceMs === undefined ? state : `${state} for ${age(sinceMs)}`,
-    Outbox: job.outboxRow && IN_OUTBOX,
+    Outbox: job.outboxRow ? IN_OUTBOX : formatOutboxError(out, job),
     Due: dueAtMs !== undefined && `${utc(dueAtMs)} (${due(dueAtMs)})`,
     Worker: job.worker,
     Attempt: attempt > 0 && number(attempt),
@@ -358,6 +362,7 @@ async function runCancel(session: Session, id: string, options: WriterOptions): 
   const bq = await session.companionClient("cancel a job");
   const outbox = await session.outboxForJobs();
   const job = await requireJob(session, bq, id, "cancel", outbox);
+  if (job.outboxError) throw job.outboxError;
   // Allow a job that is already cancelled: repeating a cancel completes one that failed partway.
   if (!isUnfinished(job) && job.state !== "cancelled") {
     throw new Error(`Cannot cancel job '${id}': it has already finished (state: ${job.state})`);

@@ -99,7 +99,7 @@ export function addJobRoutes(app: Hono, site: Site): void {
   });
 
   app.get("/cancel", requireWrite(site), async (c) => {
-    const job = await beforeChange("cancel the job", requireJob(c, site));
+    const job = await beforeChange("cancel the job", requireJobToCancel(c, site));
     // The dry run throws if an unfinished part of the job is in a queue outside `queues`.
     await beforeChange("cancel the job", cancelJob(bq, job.id, { queues, dryRun: true }));
     if (isUnfinished(job)) return c.html(cancelPage(site, job));
@@ -108,7 +108,7 @@ export function addJobRoutes(app: Hono, site: Site): void {
   });
 
   app.post("/cancel", requireWrite(site), async (c) => {
-    const { id } = await beforeChange("cancel the job", requireJob(c, site));
+    const { id } = await beforeChange("cancel the job", requireJobToCancel(c, site));
     const isCancelled = await duringChange("cancel the job", cancelJob(bq, id, { queues, outbox }));
     // If the job had finished, `GET /cancel` says so.
     return c.redirect(site.link(isCancelled ? "jobs" : "cancel", { id }), 303);
@@ -130,6 +130,13 @@ async function readRetryScope(c: Context, site: Site): Promise<RetryScope> {
   }
   const { id } = await requireJob(c, site);
   return { id };
+}
+
+/** Like `requireJob`, but throws if a newer job with that id may be in an unreadable outbox. */
+async function requireJobToCancel(c: Context, site: Site): Promise<JobDetails> {
+  const job = await requireJob(c, site);
+  if (job.outboxError) throw job.outboxError;
+  return job;
 }
 
 /** Loads the job that the request's `id` names. Only this inspector's queues are considered. */

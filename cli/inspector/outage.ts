@@ -18,6 +18,11 @@ export function isCompanionOutage(error: unknown): boolean {
   );
 }
 
+/** Returns true if the error is a failed lookup of a job in the outbox. */
+export function isOutboxOutage(error: Error): boolean {
+  return isOutage(error) && error.message.includes(": the outbox cannot be read (");
+}
+
 /** An outage during a change. The error page shows `outcome` as its title. */
 export class InterruptedChange extends HTTPException {
   readonly outcome: string;

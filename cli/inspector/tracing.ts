@@ -21,10 +21,12 @@ import {
   type JobDetails,
   type SearchGap,
 } from "@bq/core/operations";
+import { messageOf } from "@bq/core/transport";
 import type { Hono } from "hono";
 import { html } from "hono/html";
 import { HTTPException } from "hono/http-exception";
-import { spellingsOf, withoutQuotes } from "../text/search_words.ts";
+import { isUnfinished } from "../text/job_words.ts";
+import { type SearchResult, spellingsOf, withoutQuotes } from "../text/search_words.ts";
 import { ExpiringCache } from "./cache.ts";
 import { findJobForPage } from "./job_lookup.ts";
 import type { Site } from "./site.ts";
@@ -59,6 +61,11 @@ interface Search {
   readonly progress: { examined: number; queue: string; askedAtMs: number };
 }
 
+/** The result of looking up an id as a job. */
+interface JobLookup extends Pick<SearchResult, "outboxGap"> {
+  readonly job?: JobDetails | undefined;
+}
+
 export function addTraceRoutes(app: Hono, site: Site): void {
   const searches = new ExpiringCache<Search>(site.bq.internals.clock, MAX_CACHED_SEARCHES);
 
@@ -71,12 +78,27 @@ export function addTraceRoutes(app: Hono, site: Site): void {
     const query = { id, queue, all: c.req.query("all") === "true" };
     const pageUrl = site.link("trace", query);
 
+    const cached = c.req.method === "POST" ? undefined : searches.get(c.req.query("look") ?? "");
+    if (cached?.of === pageUrl) {
+      cached.progress.askedAtMs = site.now();
+      const content = await waitUpTo(site, RESULT_WAIT_MS / 4, cached.content);
+      if (content === undefined) return c.html(searchingPage(site, id, cached.progress));
+      return c.html(
+        tracePage(
+          site,
+          id,
+          cachedBrowseResult(site, pageUrl, site.receiveWarning ?? "", cached.atMs, content),
+        ),
+      );
+    }
+
     // If the id belongs to a job, show the job instead: its record takes one read, whereas a search
     // reads every timer (delayed message in the companion). The job's page links back here with
     // `messages` set, to force the search.
     const mayShowJob = c.req.method !== "POST" && !c.req.query("look") && !c.req.query("messages");
-    const job = mayShowJob ? await tryFindJob(site, id) : undefined;
-    if (job !== undefined) return c.html(jobStatusPage(site, job));
+    // A job in the outbox has no message or record yet, so only this lookup can find it.
+    const { job, outboxGap } = mayShowJob || site.options.outbox ? await tryFindJob(site, id) : {};
+    if (job && (mayShowJob || job.outboxRow)) return c.html(jobStatusPage(site, job));
 
     const startSearch = (receive: FindOptions["receive"]): Search => {
       const progress = { examined: 0, queue: "", askedAtMs: site.now() };
@@ -100,26 +122,16 @@ export function addTraceRoutes(app: Hono, site: Site): void {
             site.receiveWarning!,
             "Search the dead letters",
           );
-        return html`${traceList(site, id, result)}${hasSkippedQueues && widerSearchPrompt}`;
+        // While a job is unfinished, any row with its id in the outbox is a duplicate.
+        const hasUnfinishedJob = result.jobs?.some(isUnfinished);
+        const list = traceList(site, id, hasUnfinishedJob ? result : { ...result, outboxGap });
+        return html`${list}${hasSkippedQueues && widerSearchPrompt}`;
       });
       // Avoid an unhandled rejection. The request that awaits the result reports the failure.
       content.catch(() => {});
       return { of: pageUrl, atMs: site.now(), content, progress };
     };
 
-    const cached = c.req.method === "POST" ? undefined : searches.get(c.req.query("look") ?? "");
-    if (cached?.of === pageUrl) {
-      cached.progress.askedAtMs = site.now();
-      const content = await waitUpTo(site, RESULT_WAIT_MS / 4, cached.content);
-      if (content === undefined) return c.html(searchingPage(site, id, cached.progress));
-      return c.html(
-        tracePage(
-          site,
-          id,
-          cachedBrowseResult(site, pageUrl, site.receiveWarning ?? "", cached.atMs, content),
-        ),
-      );
-    }
     const shouldReceive = c.req.method === "POST" && site.receiveWarning !== undefined;
     // `true` allows receiving from all queues, and "deadLetters" only from dead-letter queues.
     const search = startSearch(shouldReceive && (query.all || "deadLetters"));
@@ -135,19 +147,23 @@ export function addTraceRoutes(app: Hono, site: Site): void {
  * Looks up the job with this id. A job that was cancelled before it had a record has no queue, and
  * is ignored, because only a search can tell more about it.
  */
-async function tryFindJob(site: Site, id: string): Promise<JobDetails | undefined> {
-  if (!hasCompanion(site.bq)) return undefined;
-  const job = await tryWithin(
-    site,
-    RESULT_WAIT_MS,
-    async (signal) => {
+async function tryFindJob(site: Site, id: string): Promise<JobLookup> {
+  if (!hasCompanion(site.bq)) return {};
+  const toFailedLookup = (reason: string): JobLookup =>
+    site.options.outbox ? { outboxGap: reason } : {};
+  const lookup = await tryWithin(site, RESULT_WAIT_MS, async (signal): Promise<JobLookup> => {
+    try {
       for (const spelling of new Set([id, withoutQuotes(id)])) {
         const job = await findJobForPage(site, spelling, signal);
-        if (job) return job;
+        if (job === undefined) continue;
+        return { job: job.queue === null ? undefined : job, outboxGap: job.outboxError?.message };
       }
-    },
-  );
-  return job?.queue === null ? undefined : job;
+      return {};
+    } catch (error) {
+      return toFailedLookup(messageOf(error));
+    }
+  });
+  return lookup ?? toFailedLookup(`looking up the job took over ${RESULT_WAIT_MS / 1_000} s`);
 }
 
 /**

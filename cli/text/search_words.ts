@@ -10,6 +10,12 @@ import { counted, number } from "./words.ts";
 
 type Place = Pick<SearchedPlace, "kind" | "queue">;
 
+/** A search's result. Only the inspector also looks for a job in the outbox. */
+export interface SearchResult extends FindResult {
+  /** Why the outbox was not searched, if a job with the id may be waiting there. */
+  readonly outboxGap?: string | undefined;
+}
+
 /** Maximum number of queues named on one line. */
 const MAX_NAMES = 8;
 
@@ -41,12 +47,19 @@ export function spellingsOf(id: string): string[] {
 }
 
 /** Explains a search without matches. Only a complete search suggests a handled message. */
-export function noMatchWords(id: string, { gaps }: FindResult): { title: string; text: string } {
+export function noMatchWords(
+  id: string,
+  { gaps, outboxGap }: SearchResult,
+): { title: string; text: string } {
   const notFound = "No message with this id or trace id was found in the places searched.";
   if (gaps.some(({ reason }) => reason === "companionDown")) {
     const text = "The search is incomplete: the message may be a timer, a job or in a running " +
       "handler. Search again when the companion is back.";
     return { title: COMPANION_DOWN, text };
+  }
+  if (outboxGap !== undefined) {
+    const text = `${notFound} It may be a job that waits in the outbox, which was not searched.`;
+    return { title: "The search is incomplete", text };
   }
   if (PARTIAL_ID.test(withoutQuotes(id))) {
     const text = "This looks like part of an id, and a search matches only whole ids. Open the " +
@@ -67,9 +80,10 @@ export function searchedLines({ searched }: FindResult): string[] {
 }
 
 /** Returns a line for each kind of place that was not fully searched, with the reason. */
-export function gapLines({ gaps }: FindResult): string[] {
-  return groupBy(gaps, ({ kind, text }) => `${kind} ${text}`)
+export function gapLines({ gaps, outboxGap }: SearchResult): string[] {
+  const lines = groupBy(gaps, ({ kind, text }) => `${kind} ${text}`)
     .map((places) => `${describePlaces(places)}: ${places[0]!.text}`);
+  return outboxGap === undefined ? lines : [...lines, `the outbox: ${outboxGap}`];
 }
 
 function groupBy<T>(items: readonly T[], keyOf: (item: T) => string): T[][] {

@@ -12,7 +12,7 @@ import { HTTPException } from "hono/http-exception";
 import type { ContentfulStatusCode } from "hono/utils/http-status";
 import { COMPANION_DOWN } from "../../text/search_words.ts";
 import { backLink } from "../navigation.ts";
-import { InterruptedChange, isCompanionOutage } from "../outage.ts";
+import { InterruptedChange, isCompanionOutage, isOutboxOutage } from "../outage.ts";
 import { isOutage, type Site } from "../site.ts";
 import { displayText, errorText, type Html } from "./format.ts";
 import { emptyState, layout } from "./layout.ts";
@@ -32,15 +32,18 @@ export function statusOf(error: Error): ContentfulStatusCode {
   return isLibraryError && ["invalid_option", "unsupported"].includes(error.code) ? 400 : 500;
 }
 
+function titleOf(error: Error): string {
+  if (error instanceof InterruptedChange) return error.outcome;
+  // The companion and the outbox are databases. Their outages must not be blamed on the broker.
+  if (isOutboxOutage(error)) return "The outbox cannot be read";
+  if (isCompanionOutage(error)) return COMPANION_DOWN;
+  return TITLES_BY_STATUS[statusOf(error)] ?? "The request failed";
+}
+
 /** Renders an error page. During an outage, the page of a GET polls until the service is back. */
 export function errorPage(site: Site, error: Error, method: string): Html {
   const status = statusOf(error);
-  // The companion is a database alongside the broker. Its outage must not be blamed on the broker.
-  const title = error instanceof InterruptedChange
-    ? error.outcome
-    : isCompanionOutage(error)
-    ? COMPANION_DOWN
-    : TITLES_BY_STATUS[status] ?? "The request failed";
+  const title = titleOf(error);
   const shouldRetry = status === 503 && method !== "POST";
   const button = shouldRetry
     ? html`<a class="button primary" href="">Try again</a>`

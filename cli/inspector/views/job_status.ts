@@ -124,6 +124,7 @@ export function jobStatusPage(
       </div>
     </div>
     <div id="job" data-live>
+      ${job.outboxError && html`<p class="notice warn">${errorText(job.outboxError, 1_000)}</p>`}
       <section class="card">${details}</section>
       ${partsTable(site, job, page, pageUrl)}
       ${unreadPartsNote(site, job)}

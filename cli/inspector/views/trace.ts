@@ -8,7 +8,12 @@
 import type { FindResult, FoundHandler, FoundJob, FoundMessage } from "@bq/core/operations";
 import { html } from "hono/html";
 import { jobProgress } from "../../text/job_words.ts";
-import { gapLines, noMatchWords, searchedLines } from "../../text/search_words.ts";
+import {
+  gapLines,
+  noMatchWords,
+  searchedLines,
+  type SearchResult,
+} from "../../text/search_words.ts";
 import type { MessageLocation, Site } from "../site.ts";
 import {
   ago,
@@ -70,7 +75,7 @@ export function searchingPage(
 export function traceList(
   site: Site,
   id: string,
-  result: FindResult,
+  result: SearchResult,
   pageMessage?: FoundMessage,
 ): Html {
   const { messages, running, jobs = [] } = result;
@@ -95,7 +100,7 @@ export function traceList(
       return messageStep(site, findListPlace(site, result, message), message, isCurrent);
     }),
   ];
-  const gapsSection = result.gaps.length > 0 &&
+  const gapsSection = gapsRow[1] !== undefined &&
     (pageMessage
       ? factList([gapsRow])
       : html`<section class="card">${factList([gapsRow])}</section>`);

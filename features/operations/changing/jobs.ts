@@ -60,6 +60,11 @@ export interface JobDetails extends FoundJob {
   readonly isResultEncrypted?: true;
   /** Set if the job still waits in the outbox. `lastError` is the relay's, or `""`. */
   readonly outboxRow?: { readonly lastError: string };
+  /**
+   * Set if the job has finished, and the outbox could not be read. A newer job with the same id may
+   * be waiting there. Only `findJob` sets it.
+   */
+  readonly outboxError?: Error;
   /** The id of the parent job, if this job is a part. Only `findJob` and `findJobs` set it. */
   readonly parentId?: string;
   /**
@@ -151,6 +156,7 @@ export async function listJobs(
  *   `allParts` lifts the limit of 50 parts in each list. `skipLargeParts` stops reading finished
  *   parts after a few MiB of results. With `outbox`, a job that waits there is found too.
  * @returns The job, or undefined if it has no record or is hidden.
+ * @throws {BabelQueueError} `connection` if the job has no record, and the outbox cannot be read.
  * @internal Exported for the packages of this library.
  */
 export async function findJob(
@@ -173,15 +179,15 @@ export async function findJob(
     return undefined;
   };
   let record = await readVisible(id);
+  let outboxError: Error | undefined;
   if (outbox && (record === undefined || isFinal(record.state))) {
-    const row = await untilAborted(findWaitingRow(records, outbox, id), signal).catch((error) => {
-      // A finished job can still be shown while the outbox's database is down.
-      if (record === undefined) throw error;
-      return undefined;
-    });
+    const { row, error } = await untilAborted(findWaitingRow(records, outbox, id), signal);
     if (row && isInQueues(queues, row)) return describeRow(row);
     // A relay may have started the job, and deleted its row, since the first read.
     record = await readVisible(id);
+    if (error && record === undefined) throw error;
+    // While a job is unfinished, any row with its id is a duplicate, so the outbox does not matter.
+    if (record && isFinal(record.state)) outboxError = error;
   }
   if (record === undefined) return undefined;
   const { state, group, parentId } = record;
@@ -220,6 +226,7 @@ export async function findJob(
   const [job] = await describeJobs(records, [[id, record]], runs, signal);
   return {
     ...job!,
+    ...(outboxError && { outboxError }),
     ...(await readVisible(parentId) && { parentId: parentId! }),
     ...(parentFate && { parentFate }),
     ...(unreadPartCount > 0 && { unreadPartCount }),
@@ -325,7 +332,8 @@ async function readWhileSmall(
  *   checks the job and its parts against `queues`, and returns false. With `outbox`, a job that
  *   waits there is cancelled too.
  * @returns True if the job was known and had not finished.
- * @throws {BabelQueueError} `invalid_option` if an unfinished part is outside `queues`.
+ * @throws {BabelQueueError} `invalid_option` if an unfinished part is outside `queues`;
+ *   `connection` if the job is finished or unknown, and the outbox cannot be read.
  * @internal Exported for the packages of this library.
  */
 export async function cancelJob(
@@ -340,6 +348,7 @@ export async function cancelJob(
   const { queues, dryRun, outbox } = checkOptions(options, checks);
   const job = await findJob(bq, id, { queues, outbox, skipLargeParts: true });
   if (job === undefined) return false;
+  if (job.outboxError) throw job.outboxError;
   const records = new Records(await linkOf(bq));
   for await (const record of queues && !job.outboxRow ? readWithAllParts(records, id) : []) {
     if (isFinal(record.state) || isInQueues(queues, record)) continue;

@@ -6,6 +6,7 @@
  */
 
 import { ConnectionError } from "../../../core/errors.ts";
+import { messageOf } from "../../../core/thrown.ts";
 import { JOB_ROW_QUEUE } from "../../../internal/util/job_row_queue.ts";
 import { type OptionCheck, refuseOption } from "../../../internal/util/option_checks.ts";
 import { withTimeout } from "../../../internal/util/timeouts.ts";
@@ -21,24 +22,37 @@ export const outboxStore: OptionCheck = (name, value) => {
   refuseOption(name, value, "an outbox store, such as postgresStore(pool)");
 };
 
-/** Returns the row for which `jobs.status` reports the job `id` as waiting, if there is one. */
+/** The result of looking for a job in the outbox. At most one field is set. */
+interface OutboxLookup {
+  /** The row for which `jobs.status` reports the job as waiting. */
+  readonly row?: StoredRow | undefined;
+  /** Why the outbox could not be read. */
+  readonly error?: ConnectionError;
+}
+
+/** Looks for the job `id` in the outbox. It rejects only if the job's record cannot be read. */
 export async function findWaitingRow(
   records: Records,
   outbox: OutboxWriterStore,
   id: string,
-): Promise<StoredRow | undefined> {
-  const stored = await withTimeout(
-    LOOKUP_TIMEOUT_MS,
-    records.clock,
-    undefined,
-    async () => await outbox.rowsOfKey?.(JOB_ROW_QUEUE, id) ?? [],
-    () =>
-      new ConnectionError(
-        `Cannot look for job '${id}' in the outbox: the database has not answered within ` +
-          `${LOOKUP_TIMEOUT_MS} ms`,
-      ),
-  );
-  if (stored.length === 0) return undefined;
+): Promise<OutboxLookup> {
+  let stored;
+  try {
+    stored = await withTimeout(
+      LOOKUP_TIMEOUT_MS,
+      records.clock,
+      undefined,
+      async () => await outbox.rowsOfKey?.(JOB_ROW_QUEUE, id) ?? [],
+      () => new Error(`no answer within ${LOOKUP_TIMEOUT_MS} ms`),
+    );
+  } catch (cause) {
+    // The inspector recognizes this error by its text.
+    const message = `Cannot look for job '${id}': the outbox cannot be read ` +
+      `(${messageOf(cause)}), and a job with this id may be waiting there. Check that the ` +
+      "outbox's database is up, and that its table is readable and not locked";
+    return { error: new ConnectionError(message, { cause }) };
+  }
+  if (stored.length === 0) return {};
   const job = await records.read(id);
-  return waitingRowAmong(jobRowsIn(stored), job, records.now());
+  return { row: waitingRowAmong(jobRowsIn(stored), job, records.now()) };
 }

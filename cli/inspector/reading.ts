@@ -15,7 +15,7 @@
 import type { BabelQueue } from "@bq/core";
 import {
   exportMessages,
-  exportTimers,
+  type Filter,
   FilterError,
   type FindResult,
   type FoundMessage,
@@ -203,9 +203,8 @@ export function addReadRoutes(app: Hono, site: Site): void {
     const place = placeOf(c, site);
     const queue = site.nameOf(place);
     await site.connect();
-    const exportMatches = place.timers ? exportTimers : exportMessages;
     const lines = planId === undefined
-      ? exportMatches(site.bq, queue, { where })[Symbol.asyncIterator]()
+      ? exportMatches(site, place, where, c.req.raw.signal)
       : site.plans.exportLines(planId, queue);
     // Read the first line before responding, so that an error becomes a page, not a broken file.
     let nextLine = await lines.next();
@@ -222,6 +221,21 @@ export function addReadRoutes(app: Hono, site: Site): void {
       headers: downloadHeaders(site, place.timers ? `${queue}-timers` : queue, "ndjson"),
     });
   });
+}
+
+/**
+ * Yields the export lines of a list. For timers, they are the lines of what "Drop matches" would
+ * remove, because a drop also takes along parent jobs that are not in the list.
+ */
+async function* exportMatches(
+  site: Site,
+  place: MessageLocation,
+  where: Filter,
+  signal: AbortSignal,
+): AsyncIterableIterator<string> {
+  if (!place.timers) return yield* exportMessages(site.bq, site.nameOf(place), { where });
+  const plan = await site.planDropTimers(place.queue, { where, signal });
+  yield* plan.exportLines!();
 }
 
 /** Reads the place from the query string. Throws if this inspector may not open its queue. */

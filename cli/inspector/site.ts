@@ -15,9 +15,12 @@ import {
   hasCompanion,
   locate,
   lookCost,
+  type Plan,
+  planDropTimers,
   type QueueStats,
   type QueueWithStatus,
   statuses,
+  type TimerOptions,
   withParentNoted,
   workers,
 } from "@bq/core/operations";
@@ -25,7 +28,7 @@ import { messageOf } from "@bq/core/transport";
 import { HTTPException } from "hono/http-exception";
 import type { Application } from "../setup/application.ts";
 import { isCountComplete } from "../text/counts.ts";
-import { limitClient } from "./limited_client.ts";
+import { limitClient, withAllowedQueues } from "./limited_client.ts";
 import { Plans } from "./plans.ts";
 import type { InspectorOptions } from "./options.ts";
 import { ExpiringCache } from "./cache.ts";
@@ -163,12 +166,17 @@ export class Site {
     return `${this.base}/${page}${queryString === "" ? "" : "?"}${queryString}`;
   }
 
+  /** Returns true if this inspector may open the queue. */
+  allowsQueue(queue: string): boolean {
+    return this.options.queues?.includes(queue) ?? true;
+  }
+
   /** Returns the name. Throws if it is empty, or if this inspector may not open that queue. */
   requireAllowedQueue(queue: string | undefined): string {
     if (!queue) {
       throw new HTTPException(400, { message: "Cannot open a queue: no name was given." });
     }
-    if (this.options.queues?.includes(queue) ?? true) return queue;
+    if (this.allowsQueue(queue)) return queue;
     const message =
       `Cannot open '${queue}': it is not one of the queues that this inspector may access.`;
     throw new HTTPException(404, { message });
@@ -188,6 +196,11 @@ export class Site {
   async waitForOwnPlans(place: MessageLocation): Promise<void> {
     if (place.timers || this.bq.transport.forLooks?.takeTurn === undefined) return;
     await this.plans.waitUntilFinished(this.nameOf(place));
+  }
+
+  /** Plans a drop of timers, which takes along parent jobs only from this inspector's queues. */
+  planDropTimers(queue: string, options: TimerOptions): Promise<Plan> {
+    return planDropTimers(withAllowedQueues(this.bq, this.options.queues), queue, options);
   }
 
   /** Caches a message for `recall`, unless the broker can peek or it is a timer (has `dueAtMs`). */

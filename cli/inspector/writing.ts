@@ -20,7 +20,6 @@ import {
   locationOf,
   type Plan,
   planDrop,
-  planDropTimers,
   planRedrive,
   planRunSchedule,
   planSendTimers,
@@ -30,7 +29,6 @@ import { HTTPException } from "hono/http-exception";
 import { withExactNumbers } from "../text/exact_numbers.ts";
 import { planMaskedEdit } from "./edit_plan.ts";
 import { readForm } from "./form.ts";
-import { withAllowedQueues } from "./limited_client.ts";
 import { selectsOnlyJobs } from "./job_selection.ts";
 import { beforeChange, duringChange } from "./outage.ts";
 import { readOperation, readScope, readSelection } from "./plan_request.ts";
@@ -121,11 +119,9 @@ export function addPlanRoutes(app: Hono, site: Site): void {
         case "sendTimers":
           plan = await planSendTimers(site.bq, queue, { where, max, signal });
           break;
-        case "dropTimers": {
-          const limitedClient = withAllowedQueues(site.bq, site.options.queues);
-          plan = await planDropTimers(limitedClient, queue, { where, max, signal });
+        case "dropTimers":
+          plan = await site.planDropTimers(queue, { where, max, signal });
           break;
-        }
         case "redrive":
           plan = await planRedrive(site.bq, deadLetterQueue, { ...scanOptions, ...targetOptions });
           hasOnlyJobs = await selectsOnlyJobs(site, plan, { queue, where, signal });

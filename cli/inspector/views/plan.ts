@@ -237,13 +237,16 @@ function retryScopeRow({ id, urn, queue, where }: RetryScope): [string, Html | s
 
 /**
  * Returns the work queue to use in a sample message's link. A retry reads several dead-letter
- * queues, so this looks for the work queue whose dead-letter queue contains the message.
+ * queues, so this looks for the work queue whose dead-letter queue contains the message. A drop
+ * of timers includes parent jobs, which may be on other queues.
  */
 function workQueueOf(
   site: Site,
   { plan, queue, retryOf }: TrackedPlan,
   message: FoundMessage,
 ): string {
+  // A timer may belong to a topic that the plan's queue subscribes to, and that cannot be opened.
+  if (plan.timers) return site.allowsQueue(message.queue) ? message.queue : queue;
   if (retryOf === undefined) return queue;
   const isOwner = (queue: string): boolean => site.nameOf({ queue, dead: true }) === message.queue;
   return [message.deadLetter?.originalQueue || queue, ...Object.keys(plan.targets)].find(isOwner) ??

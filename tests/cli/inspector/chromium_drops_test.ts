@@ -1,6 +1,6 @@
 /**
  * Tests that the export of a drop restores all that the drop removes, from the inspector and from
- * `--keep`, and what a drop's plan says about _parents_: jobs that wait for other jobs, their
+ * `--keep`, and what a drop and an import do to _parents_: jobs that wait for other jobs, their
  * _parts_. Each test runs with a companion on Redis, and with one on PostgreSQL.
  *
  * Run it with `deno task test node -- <file>`, because on Deno Playwright needs every permission.
@@ -16,6 +16,7 @@ import { exportMessages, exportTimers } from "@bq/core/operations";
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import type { Page } from "playwright-core";
+import { eventually } from "../../fixtures/harness.ts";
 import { assertExitCode, folderWithConfig, runBq } from "../command.ts";
 import { consumeUntil, testOnBothCompanions, visit } from "./both_companions.ts";
 import { assertAccessible, inChromium } from "./browser.ts";
@@ -24,6 +25,10 @@ const ZIP = "urn:shop:reports:zip";
 const PAGE = "urn:shop:reports:page";
 const HOUR_MS = 3_600_000;
 const FILE = "dropped.ndjson";
+
+/** The export link of a list, and that of a drop's plan. */
+const EXPORT_LINKS = ["Export", "Export them first"] as const;
+type ExportLink = typeof EXPORT_LINKS[number];
 
 /** Returns the export lines of all timers and dead letters, sorted. */
 async function contentsOf(bq: BabelQueue): Promise<string[]> {
@@ -56,10 +61,16 @@ async function failPages(bq: BabelQueue): Promise<void> {
   await bq.consume({ maxMessages: 4 });
 }
 
-async function exportAndDrop(page: Page, path: string): Promise<void> {
-  const download = page.waitForEvent("download");
-  await page.getByRole("link", { name: "Export them first" }).click();
-  await (await download).saveAs(path);
+/** Drops the matches of the open list, after saving them with the list's or the plan's link. */
+async function exportAndDrop(page: Page, link: ExportLink, path: string): Promise<void> {
+  const save = async (): Promise<void> => {
+    const download = page.waitForEvent("download");
+    await page.getByRole("link", { name: link, exact: true }).click();
+    await (await download).saveAs(path);
+  };
+  if (link === "Export") await save();
+  await page.getByRole("button", { name: "Drop matches" }).click();
+  if (link === "Export them first") await save();
   await assertAccessible(page);
   await page.getByRole("button", { name: /^Drop \d+/ }).click();
   await page.getByRole("heading", { name: "Done", exact: true }).waitFor();
@@ -96,8 +107,7 @@ for (const { what, fill, list, command, count } of DROPS) {
         await inChromium(bq, async (open) => {
           const page = await open();
           await visit(page, `${list}&where=data.customer:7`);
-          await page.getByRole("button", { name: "Drop matches" }).click();
-          await exportAndDrop(page, join(cwd, FILE));
+          await exportAndDrop(page, "Export them first", join(cwd, FILE));
         });
       }
       assert.equal((await contentsOf(bq)).length, before.length - count);
@@ -106,6 +116,49 @@ for (const { what, fill, list, command, count } of DROPS) {
       assert.deepEqual(await contentsOf(bq), before);
     });
   }
+}
+
+for (const link of EXPORT_LINKS) {
+  const title = `after '${link}', a drop and an import, each parent runs once with all its parts`;
+  testOnBothCompanions(title, async (bq, _, config) => {
+    const partRuns: string[] = [];
+    const parentRuns: { id: string; parts: string[] }[] = [];
+    const jobs = new Jobs(bq);
+    jobs.handle(PAGE, ({ name }) => void partRuns.push(`${name}`));
+    jobs.handle(ZIP, async (_, ctx) => {
+      parentRuns.push({ id: ctx.messageId, parts: (await ctx.parts()).map(({ state }) => state) });
+    }, { allowFailedParts: true });
+    // No worker runs before the import, so the timers stay in the companion even once they are due.
+    const part = (name: string, customer: number) => (
+      { ...delayedPart(customer), data: { name, customer }, delayMs: 2_000 }
+    );
+    const ownParts = [part("own-1", 7), part("own-2", 7)];
+    await jobs.publish(ZIP, { customer: 7 }, { messageId: "own", after: ownParts });
+    const sharedParts = [part("shared-1", 7), part("shared-2", 8)];
+    await jobs.publish(ZIP, {}, { messageId: "shared", after: sharedParts });
+    const cwd = folderWithConfig(config);
+
+    // The drop removes customer 7's own parent and its parts, and one part of the shared parent.
+    await inChromium(bq, async (open) => {
+      const page = await open();
+      await visit(page, "messages?queue=pages&timers=true&where=data.customer:7");
+      await exportAndDrop(page, link, join(cwd, FILE));
+    });
+    assert.equal((await jobs.status("own"))?.state, "failed");
+    assert.equal((await jobs.status("shared"))?.parts?.failed, 1);
+
+    assertExitCode(await runBq(["import", FILE, "--yes"], { cwd }));
+    void bq.run({ queues: ["pages", "reports"] });
+    await eventually(async () => {
+      for (const id of ["own", "shared"]) assert.equal((await jobs.status(id))?.state, "done");
+      assert.deepEqual(await contentsOf(bq), []);
+    });
+    assert.deepEqual(partRuns.sort(), ["own-1", "own-2", "shared-1", "shared-2"]);
+    assert.deepEqual(parentRuns.sort((a, b) => a.id.localeCompare(b.id)), [
+      { id: "own", parts: ["done", "done"] },
+      { id: "shared", parts: ["done", "done"] },
+    ]);
+  });
 }
 
 testOnBothCompanions(

@@ -38,7 +38,10 @@ export function createInternals(parts: ClientParts, registration: Registration):
     definedQueues: () => router.queuesOfDefinitions,
     summary: () => ({
       ...summarizeQueues(router.routes, parts.schedules.values(), queue, parts.sourceOf),
-      workersOf: (runOptions) => resolveRunOptions(runOptions, options, transport)[1],
+      queuesOrderedByKey: (runOptions) =>
+        resolveRunOptions(runOptions, options, transport)[1]
+          .filter(({ flow }) => flow.byKey?.perKey === 1 && flow.shared === undefined)
+          .map(({ queue }) => queue),
       hasListener: parts.hub.hasListener,
       shutdownTimeoutMs: options.shutdownTimeoutMs,
     }),

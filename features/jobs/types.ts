@@ -183,7 +183,8 @@ export interface JobPublishOptions extends Omit<PublishOptions, "cancelable"> {
    *
    * - `true`: after it has failed or was cancelled.
    * - `"finished"`: also after it is done, like BullMQ's `jobId` with `removeOnComplete: true`.
-   *   A publish while the job runs is dropped, and a `key` does not guarantee order.
+   *   A publish while the job runs is dropped, unless the job commits it as its own next run. A
+   *   `key` does not guarantee order.
    * - `false`: only after its record has expired.
    *
    * @default {true}

@@ -219,12 +219,10 @@ class WorkerProcess {
     const hasSingleActiveConsumer = policy.broker === "rabbitmq" &&
       policy.maxLookAhead === undefined;
     if (capabilities.order !== "queue" || hasSingleActiveConsumer) return;
-    // A shared cap is meant for several consumers, and promises no order.
-    const ordered = this.#summary.workersOf(this.#withDefaultQueues(options))
-      .find(({ flow }) => flow.byKey?.perKey === 1 && flow.shared === undefined);
+    const [ordered] = this.#summary.queuesOrderedByKey(this.#withDefaultQueues(options));
     if (ordered === undefined) return;
     refuseToRun(
-      `the queue '${ordered.queue}' has 'perKey: 1', but each thread consumes on its own, so one ` +
+      `the queue '${ordered}' has 'perKey: 1', but each thread consumes on its own, so one ` +
         "key's messages would run out of order. Run that queue without 'threads'. If you need " +
         "only a cap for each key, set 'perKey: 2' or 'shared.perKey' instead",
     );

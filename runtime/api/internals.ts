@@ -15,7 +15,7 @@ import type { HandleOptions } from "./router.ts";
 import type { BabelQueueEvent } from "./events.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions, SendOptions } from "./publish_options.ts";
-import type { RunOptions, WorkerOptions } from "./run_options.ts";
+import type { RunOptions } from "./run_options.ts";
 
 /** A message whose body is already encoded. */
 export interface EncodedMessage {
@@ -125,11 +125,12 @@ export interface ClientInternals {
       priority: readonly string[] | Readonly<Record<string, number>> | undefined,
     ): readonly BabelQueueEvent[];
     /**
-     * Returns the options that `run` would give each queue's worker, without starting one.
+     * Returns the queues for which `run` would promise the order of each key, with `perKey: 1`. A
+     * shared cap is meant for several consumers, and promises no order.
      *
      * @throws {BabelQueueError} `invalid_option`.
      */
-    workersOf(options: RunOptions): readonly WorkerOptions[];
+    queuesOrderedByKey(options: RunOptions): readonly string[];
     /** True if the application receives the events, through `onEvent` or `events()`. */
     readonly hasListener: boolean;
     /** The client's option of that name. */
@@ -237,6 +238,7 @@ export type JobRowStarter = (
  * @internal
  */
 export interface JobRowFailure {
+  /** A `DeferError` only postpones the row, whatever the `kind`. */
   readonly error: Error;
   /** `final` parks the row, `later` retries it with backoff, and an `outage` uses no attempt. */
   readonly kind: "final" | "later" | "outage";

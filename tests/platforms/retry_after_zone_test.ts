@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import process from "node:process";
 import { RateLimitError } from "@bq/core";
-import { test } from "../../fixtures/harness.ts";
+import { test } from "../fixtures/harness.ts";
 
 const HOUR_MS = 3_600_000;
 

@@ -73,15 +73,16 @@ crewTest("a dropped job stays failed if it is imported into another queue", asyn
   assert.equal((await jobs.status("invoice"))?.state, "failed");
 });
 
-crewTest("a restored parent stays failed, and a warning says how to start it", async (crew) => {
+crewTest("a restored parent waits for its part again", async (crew) => {
   const jobs = new Jobs(crew.client());
   await jobs.publish(ORDER, {}, { messageId: "report", after: [{ message: ORDER, data: {} }] });
   assertExitCode(await crew.bq("timers drop orders --keep kept.ndjson --yes"));
 
-  const { stderr } = assertExitCode(await crew.bq("import kept.ndjson --yes"));
+  assertExitCode(await crew.bq("import kept.ndjson --yes"));
 
-  assert.match(stderr, /parent job.*'bq timers now orders report'/s);
-  assert.equal((await jobs.status("report"))?.state, "failed");
+  const { state, parts } = (await jobs.status("report"))!;
+  assert.equal(state, "waiting");
+  assert.deepEqual(parts, { total: 1, ended: 0, failed: 0 });
 });
 
 crewTest("the plan warns if a line has no queue and its body is not an envelope", async (crew) => {

@@ -8,13 +8,7 @@
  * @level unit
  */
 
-import {
-  exportTimers,
-  planDrop,
-  planDropTimers,
-  planImport,
-  planSendTimers,
-} from "@bq/core/operations";
+import { exportTimers, planDrop, planDropTimers, planImport } from "@bq/core/operations";
 import assert from "node:assert/strict";
 import { withAllowedQueues } from "../../../cli/inspector/limited_client.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -195,7 +189,7 @@ bookTest("dropping another message with a waiting book's id leaves the book", as
   assert.equal(await books.stateOf("b"), "done");
 });
 
-bookTest("a dropped book that is imported and sent runs with its own parts", async (books) => {
+bookTest("a dropped book that is imported runs with its own parts", async (books) => {
   const { bq, jobs } = books.fixture;
   await jobs.publish(BOOK, { name: "b" }, { messageId: "b" });
   await books.work(["default"]);
@@ -204,11 +198,8 @@ bookTest("a dropped book that is imported and sent runs with its own parts", asy
   await (await planDropTimers(bq, "default", { where: "id:b", keep })).apply();
   assert.equal(await books.stateOf("b"), "failed");
 
-  const plan = await planImport(bq, () => saved);
-  assert.match(plan.warnings.join(), /'bq timers now default b'/);
-  await plan.apply();
-  await books.work();
-  await (await planSendTimers(bq, "default", { where: "id:b" })).apply();
+  await (await planImport(bq, () => saved)).apply();
+  assert.equal(await books.stateOf("b"), "waiting");
   await books.work();
 
   assert.equal(await books.stateOf("b"), "done");

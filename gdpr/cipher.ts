@@ -42,6 +42,13 @@ const NONCE_BYTES = 12;
 const TAG_BYTES = 16;
 const VALID_KEY_LENGTHS: readonly number[] = [16, 24, 32];
 
+const builtInCiphers: WeakSet<Cipher> = new WeakSet();
+
+/** Returns true for an `AesGcmCipher` or a `keyRing`. A subclass may call a key service. */
+export function isBuiltInCipher(cipher: Cipher): boolean {
+  return builtInCiphers.has(cipher);
+}
+
 /**
  * An AES-GCM cipher. A ciphertext is the base64 of a random nonce (12 bytes), the encrypted bytes
  * and the authentication tag (16 bytes). No additional authenticated data is used.
@@ -72,6 +79,7 @@ export class AesGcmCipher implements Cipher {
    */
   constructor(key: AesKey) {
     this.#key = new GcmKey(key);
+    if (new.target === AesGcmCipher) builtInCiphers.add(this);
   }
 
   /** Encrypts a value with a new random nonce. See {@linkcode Cipher.encrypt}. */
@@ -227,10 +235,12 @@ export function keyRing({ current, keys }: KeyRingOptions): Cipher {
     );
   }
   const orderedKeys = [currentKey, ...[...keysByName.values()].filter((key) => key !== currentKey)];
-  return {
+  const ring: Cipher = {
     encrypt: (plaintext) => currentKey.encrypt(plaintext),
     decrypt: (ciphertext) => decryptWithAnyKey(orderedKeys, ciphertext, "no key of the ring fits"),
   };
+  builtInCiphers.add(ring);
+  return ring;
 }
 
 /** Hides secrets in a key's name for an error message, as a user may pass the key as its name. */

@@ -37,7 +37,7 @@ import { builtInUrns, fetchSchema, type SchemaProvider } from "../features/schem
 import { toProvider } from "../features/schema/standard.ts";
 import { REFERENCE_KEYWORDS } from "../features/schema/subschemas.ts";
 import { callable, checkOptions, flag } from "../internal/util/option_checks.ts";
-import type { Cipher } from "./cipher.ts";
+import { type Cipher, isBuiltInCipher } from "./cipher.ts";
 import { CallSlots } from "./call_slots.ts";
 import { PublishTurns } from "./publish_turns.ts";
 import { redact } from "./redact.ts";
@@ -344,6 +344,7 @@ export function gdpr(
 
   const plugin: PluginEncryption = {
     encrypts: encrypt,
+    hasBuiltInCipher: isBuiltInCipher(cipher),
     mayKnow: (urn) => knownUrns?.has(urn) ?? true,
     isMarked,
     mayHideFields,

@@ -12,7 +12,9 @@ import { projectionOf } from "../../core/projection.ts";
 import { uuid } from "../../core/uuid.ts";
 import { within } from "../../internal/util/trace_context.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
+import { markSupportOf } from "../../runtime/api/marks.ts";
 import { queueOf } from "../../runtime/api/message.ts";
+import { decodeData } from "../../runtime/publish/body_change.ts";
 import { reportThrown } from "../../runtime/publish/publish_errors.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { decodeTimer } from "../companion/timers/timer.ts";
@@ -71,6 +73,9 @@ export class GroupPublisher {
       throw error;
     };
     const throwWriteError = (error: Error): never => reportAndThrow(toPublishError(error, records));
+    const encryptedParent = await this.#hasEncryptedValues(prepared).catch(reportAndThrow)
+      ? { urn: prepared.urn, queue: prepared.queue }
+      : undefined;
     let mustAwaitReplicas = records.link.calls.waitsForReplicas;
     // The loop repeats if another writer changes the parent's record first, and once for replicas.
     while (true) {
@@ -128,7 +133,7 @@ export class GroupPublisher {
           expiresAtMs,
           partCount: parts.length,
         });
-        return { record: { ...record, renewedAtMs }, timers };
+        return { record: { ...record, renewedAtMs, encryptedParent }, timers };
       });
       options.signal?.throwIfAborted();
       if (parentWrite) {
@@ -142,6 +147,16 @@ export class GroupPublisher {
       if (options.messageId === undefined) await cancelIncompleteJob(id).catch(() => {});
       return throwWriteError(result.reason);
     }
+  }
+
+  /** Returns true if a `gdpr` plugin has encrypted a value of the parent's message. */
+  async #hasEncryptedValues({ urn, body }: PreparedMessage): Promise<boolean> {
+    for (const encryption of markSupportOf(this.#client.plugins(), urn).encryptions) {
+      if (!encryption.encrypts || !encryption.mayKnow(urn)) continue;
+      const markedValues = await encryption.listMarked(urn, decodeData(body));
+      if (markedValues?.length) return true;
+    }
+    return false;
   }
 
   /** Stores the parts that no earlier try has stored. It settles only when every write has. */
@@ -214,9 +229,9 @@ function adoptPart(found: JobRecord | undefined, write: Write): Write | undefine
   const needsMessage = found.state === "failed" || (!isFinal(found.state) && !found.group);
   if (needsMessage) return write;
   // The part has ended for good, or has split and stored its message. It lacks only its parent.
-  const { parentId, maxResultBytes } = write.record;
+  const { parentId, maxResultBytes, encryptedParent } = write.record;
   const expiresAtMs = Math.max(found.expiresAtMs, write.record.expiresAtMs);
-  return { record: { ...found, parentId, maxResultBytes, expiresAtMs } };
+  return { record: { ...found, parentId, maxResultBytes, encryptedParent, expiresAtMs } };
 }
 
 function hasEndedForGood(state: JobState | undefined): boolean {

@@ -17,7 +17,6 @@ import { messageOf } from "../../core/thrown.ts";
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
-import { markSupportOf } from "../../runtime/api/marks.ts";
 import type { TextEncryption } from "../../runtime/api/text_encryption.ts";
 import { type Groups, type Part, statusesOf } from "./groups.ts";
 import type { JobRun } from "./job_run.ts";
@@ -35,7 +34,7 @@ import {
 import type { Records } from "./record_store.ts";
 import { restartIf } from "./restarting.ts";
 import { Sealed } from "./sealed.ts";
-import { Sealer } from "./sealing.ts";
+import { findInheritedEncryption, Sealer } from "./sealing.ts";
 import { roleOf } from "./split_messages.ts";
 import type { Splitter } from "./splitting.ts";
 import { awaitStore, throwStoreOutage } from "./store_waits.ts";
@@ -81,7 +80,8 @@ export class HandlerCalls {
     }
     let checkedParts: readonly Part[] | undefined;
     if (run?.isParent && !allowFailedParts) checkedParts = await this.#checkParts(ctx, run);
-    const encryption = ctx["~encryption"] ?? this.#inheritedEncryption(run);
+    const encryption = ctx["~encryption"] ??
+      findInheritedEncryption(this.#client, run?.storedJob.record);
     if (run && encryption) this.#startSealing(ctx, run, encryption);
     const storedProgress = run?.lastProgress;
     const lastProgress = storedProgress instanceof Sealed
@@ -160,17 +160,12 @@ export class HandlerCalls {
     return { result: undefined, resultError };
   }
 
-  /** Returns the plugin for a part of an encrypted parent. Without one, the part is stored in clear. */
-  #inheritedEncryption(run: JobRun | undefined): TextEncryption | undefined {
-    if (!run?.storedJob.record?.inheritsEncryption) return undefined;
-    return markSupportOf(this.#client.plugins(), "").encryptions.find(({ encrypts }) => encrypts);
-  }
-
   /** Has the run's result and progress encrypted from now on. */
   #startSealing(ctx: MessageContext, run: JobRun, encryption: TextEncryption): void {
     const refusal = (field: string, error: unknown): Error =>
       new Error(`Cannot encrypt the ${field} of a job: ${messageOf(error)}`);
-    const isInherited = !ctx["~encryption"] && run.storedJob.record?.inheritsEncryption === true;
+    const isInherited = !ctx["~encryption"] &&
+      findInheritedEncryption(this.#client, run.storedJob.record) !== undefined;
     run.sealer ??= new Sealer(this.#client, ctx, encryption, isInherited, {
       ofResult: (error) => this.#refuseResult(refusal("result", error), ctx),
       ofProgress: (error) => warnOfIgnoredProgress(refusal("progress", error), ctx, run),

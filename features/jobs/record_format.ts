@@ -127,8 +127,10 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly parentId?: string | undefined;
   /** For a part: the limit of its result, if its siblings leave it less than a job's usual limit. */
   readonly maxResultBytes?: number | undefined;
-  /** For a part: true if its result and progress are to be encrypted, because its parent's are. */
+  /** For a part that an encrypted job has created on its own queue. See `sealing.ts`. */
   readonly inheritsEncryption?: true | undefined;
+  /** For any other part of an encrypted job: what identifies that job's handler. */
+  readonly encryptedParent?: { readonly urn: string; readonly queue: string } | undefined;
   /** For a part with an encrypted result: true once no parent needs it. See `sealed.ts`. */
   readonly isJoined?: true;
   /** For a failed part of a done parent: true if it is kept, and may be retried, without it. */

@@ -1,7 +1,8 @@
 /**
  * Encrypts the result and the progress of a job that has handled personal data: its message has
- * marked values, its handler has received something decrypted, or such a job has created it as a
- * part on its own queue. `sealed.ts` defines how they are stored, and `opening.ts` decrypts them.
+ * marked values, its handler has received something decrypted, or it is a part of such a job (see
+ * `findInheritedEncryption`). `sealed.ts` defines how they are stored, and `opening.ts` decrypts
+ * them.
  *
  * A wrapper around the `gdpr` plugin may select a customer's key, so the cipher is reached through
  * the plugin's `publish` hook, and in the handler's async context. Clear text is never stored in
@@ -20,7 +21,7 @@ import { markSupportOf, type ToolContext } from "../../runtime/api/marks.ts";
 import type { Plugin, PublishContext } from "../../runtime/api/plugin.ts";
 import type { TextEncryption } from "../../runtime/api/text_encryption.ts";
 import { toDependencyError } from "../../runtime/delivery/outage.ts";
-import type { HandlerOutput } from "./record_format.ts";
+import type { HandlerOutput, JobRecord } from "./record_format.ts";
 import { stringifyStored } from "./record_json.ts";
 import { Sealed } from "./sealed.ts";
 
@@ -29,6 +30,28 @@ export interface Refusals {
   /** Returns what to store in place of the result. */
   ofResult(error: unknown): HandlerOutput;
   ofProgress(error: unknown): void;
+}
+
+/**
+ * Returns the plugin that encrypts a part because its parent is encrypted. Without one, a part that
+ * has no marked values is stored in clear.
+ *
+ * A part that its parent has created on the parent's own queue gets any cipher. Any other part may
+ * run in a service whose key the parent's worker does not have, so it is encrypted only by a client
+ * that also handles the parent. The cipher must be built in, because a key service may deny the
+ * part's worker, or limit the size of a value.
+ */
+export function findInheritedEncryption(
+  client: ClientInternals,
+  part: JobRecord | undefined,
+): TextEncryption | undefined {
+  const parent = part?.encryptedParent;
+  const handlesParent = parent !== undefined && client.handles(parent.urn, parent.queue);
+  if (!part?.inheritsEncryption && !handlesParent) return undefined;
+  const encryption = markSupportOf(client.plugins(), "").encryptions.find(({ encrypts }) =>
+    encrypts
+  );
+  return part!.inheritsEncryption || encryption?.hasBuiltInCipher ? encryption : undefined;
 }
 
 /** Encrypts the values of one run. Create it in the handler's async context. */

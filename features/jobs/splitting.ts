@@ -174,12 +174,13 @@ export class Splitter {
       run.storedJob.record?.parentId === undefined ? 0 : run.storedJob.record.expiresAtMs,
     );
     const parent = { id: ctx.messageId, expiresAtMs, partCount: prepared.length };
-    const isEncrypted = run.sealer !== undefined || run.storedJob.record?.inheritsEncryption;
+    // `findInheritedEncryption` reads these two fields in the part's worker.
+    const inheritsEncryption = run.sealer ? true : run.storedJob.record?.inheritsEncryption;
+    const encryptedParent = run.sealer && { urn: ctx.urn, queue: ctx.queue };
     const partEntries = prepared.flatMap((part) => {
       const { record, timers } = this.#parts.buildWrite(part, parent);
-      // Another queue may belong to another service, whose key the parent's worker does not have.
-      const inheritsEncryption = isEncrypted && part.queue === ctx.queue ? true : undefined;
-      return [records.entryOf(part.id, { ...record, renewedAtMs, inheritsEncryption }), ...timers];
+      const encryption = part.queue === ctx.queue ? { inheritsEncryption } : { encryptedParent };
+      return [records.entryOf(part.id, { ...record, renewedAtMs, ...encryption }), ...timers];
     });
     const splitFrom = { consumer: run.consumer, createdAtMs: run.createdAtMs ?? null };
     const group = { ...emptyGroup, notBeforeMs: nowMs, splitFrom };

@@ -12,6 +12,8 @@
 export interface TextEncryption {
   /** False if the plugin only decrypts messages, and so has no `publish` hook. */
   readonly encrypts: boolean;
+  /** True for an `AesGcmCipher` or a `keyRing`, which need no key service and limit no size. */
+  readonly hasBuiltInCipher: boolean;
   /**
    * Returns the ciphertext. It throws `DependencyError` in an outage.
    *

@@ -2,7 +2,7 @@
  * Tests the encryption of a job's result and progress (`features/jobs/sealing.ts`, `opening.ts` and
  * `sealed.ts`). A _marked_ job has a field that `gdpr()` encrypts.
  *
- * The cipher is synchronous, because WebCrypto does not follow the fake clock.
+ * Most tests use a synchronous cipher, because WebCrypto does not follow the fake clock.
  *
  * @module
  * @level unit
@@ -12,12 +12,19 @@
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { DependencyError, NonRetriableError } from "@bq/core";
-import { type Cipher, DecryptError, gdpr, type GdprOptions } from "@bq/core/gdpr";
+import {
+  AesGcmCipher,
+  type Cipher,
+  DecryptError,
+  gdpr,
+  type GdprOptions,
+  keyRing,
+} from "@bq/core/gdpr";
 import type { JobContext } from "@bq/core/jobs";
 import { findMessages } from "@bq/core/operations";
 import { mapProvider } from "@bq/core/schema";
 import { text } from "../../fixtures/bytes.ts";
-import { test } from "../../fixtures/harness.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 import { DOCUMENT, PAGE, work } from "./documents.ts";
 import { type Fixture, JOB, withJobs } from "./fixture.ts";
 
@@ -185,22 +192,21 @@ testMarked(
 );
 
 /** Lets `JOB` create one part without marked values, which reports and returns `EMAIL`. */
-function handleSplitJob({ jobs }: Pick<Fixture, "jobs">, queue: string = "default"): void {
+function handleSplitJob({ jobs }: Pick<Fixture, "jobs">): void {
   jobs.handle(PAGE, async (_, ctx) => (await ctx.progress(EMAIL), EMAIL));
-  jobs.handle(JOB, resultsOfParts, { after: () => [{ message: PAGE, data: {}, queue }] });
+  jobs.handle(JOB, resultsOfParts, { after: () => [{ message: PAGE, data: {} }] });
 }
 
 for (
-  const { what, data, queue, isEncrypted } of [
-    { what: "a marked job on its queue", data: MARKED, queue: "default", isEncrypted: true },
-    { what: "a marked job on another queue", data: MARKED, queue: "pages", isEncrypted: false },
-    { what: "an unmarked job", data: {}, queue: "default", isEncrypted: false },
+  const { what, data, isEncrypted } of [
+    { what: "a marked job on its queue", data: MARKED, isEncrypted: true },
+    { what: "an unmarked job", data: {}, isEncrypted: false },
   ]
 ) {
   testMarked(
     `an unmarked part created by ${what} is ${isEncrypted ? "encrypted" : "stored in clear"}`,
     async (fixture) => {
-      handleSplitJob(fixture, queue);
+      handleSplitJob(fixture);
       const id = await fixture.jobs.publish(JOB, data);
       await work(fixture);
 
@@ -208,6 +214,74 @@ for (
       assert.equal((await storedText(fixture)).includes(EMAIL), !isEncrypted);
     },
   );
+}
+
+const KEY = new Uint8Array(32);
+const aes = new AesGcmCipher(KEY);
+
+/** How a job gets its part, other than from its own `after` on its own queue. */
+const OTHER_PARTS = [
+  { part: "created on another queue", isListed: false, queue: "pages" },
+  { part: "listed on the job's queue", isListed: true, queue: "default" },
+  { part: "listed on another queue", isListed: true, queue: "pages" },
+];
+
+const OTHER_PART_SETUPS = [
+  { setup: "with an AesGcmCipher", cipher: aes, isEncrypted: true },
+  {
+    setup: "with a keyRing",
+    cipher: keyRing({ current: "a", keys: { a: KEY } }),
+    isEncrypted: true,
+  },
+  { setup: "with a custom cipher", cipher: cipherOf(), isEncrypted: false },
+  { setup: "with a subclass", cipher: new class extends AesGcmCipher {}(KEY), isEncrypted: false },
+  { setup: "if the job has no marked value", cipher: aes, data: {}, isEncrypted: false },
+];
+
+/** Advances the clock until a job is done. WebCrypto needs real time for that. */
+async function advanceUntilDone({ jobs, clock }: Fixture, id: string): Promise<void> {
+  await eventually(async () => {
+    await clock.advance(100);
+    return (await jobs.status(id))?.state === "done";
+  });
+}
+
+for (const { part, isListed, queue } of OTHER_PARTS) {
+  const after = [{ message: PAGE, data: {}, queue }];
+  const handleOptions = isListed ? {} : { after: () => after };
+  const publishOptions = isListed ? { after } : {};
+
+  for (const { setup, cipher, data = MARKED, isEncrypted } of OTHER_PART_SETUPS) {
+    testMarked(
+      `an unmarked part ${part} is ${isEncrypted ? "encrypted" : "stored in clear"} ${setup}`,
+      async (fixture) => {
+        const { bq, jobs } = fixture;
+        jobs.handle(PAGE, async (_, ctx) => (await ctx.progress(EMAIL), EMAIL));
+        jobs.handle(JOB, resultsOfParts, handleOptions);
+        const id = await jobs.publish(JOB, data, publishOptions);
+        void bq.run({ queues: ["default", "pages"] });
+        await advanceUntilDone(fixture, id);
+
+        assert.deepEqual(await jobs.result(id), [EMAIL]);
+        assert.equal((await storedText(fixture)).includes(EMAIL), !isEncrypted);
+      },
+      { cipher },
+    );
+  }
+
+  if (queue === "default") continue;
+  testMarked(`a part ${part} stays readable if its service has another key`, async (fixture) => {
+    const service = fixture.client();
+    service.bq.use(gdpr({ schemas, cipher: new AesGcmCipher(new Uint8Array(32).fill(1)) }));
+    service.jobs.handle(PAGE, () => "1.jpg");
+    fixture.jobs.handle(JOB, resultsOfParts, handleOptions);
+    const id = await fixture.jobs.publish(JOB, MARKED, publishOptions);
+    void service.bq.run({ queue });
+    void fixture.bq.run();
+    await advanceUntilDone(fixture, id);
+
+    assert.deepEqual(await fixture.jobs.result(id), ["1.jpg"]);
+  }, { cipher: aes });
 }
 
 testMarked("the parts of a marked job's part are encrypted too", async (fixture) => {

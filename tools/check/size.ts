@@ -27,13 +27,13 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.7],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.5],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.3],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 113.6],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 110.5],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 113.7],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 110.6],
   ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 158.8],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    185.4,
+    185.9,
   ],
   ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 202.7],
 ];

@@ -7,26 +7,25 @@
  */
 
 import assert from "node:assert/strict";
-import process from "node:process";
-import { RateLimitError } from "@bq/core";
+import { child } from "../fixtures/child.ts";
 import { test } from "../fixtures/harness.ts";
 
-const HOUR_MS = 3_600_000;
+/** Prints whether the process's zone is UTC, and the hours of a pause that should last one. */
+const PROGRAM = `
+  import { RateLimitError } from "./runtime/api/rate_limit_error.ts";
+  const end = new Date(Date.now() + 3_600_000);
+  const [weekday, day, month, year, time] = end.toUTCString().split(/,? /);
+  const header = [weekday, month, day.replace(/^0/, " "), time, year].join(" ");
+  const hours = Math.round(new RateLimitError(header).delayMs / 3_600_000);
+  console.log(JSON.stringify({ isUtc: end.getTimezoneOffset() === 0, hours }));
+`;
 
-for (const zone of ["America/New_York", "Asia/Tokyo"]) {
-  test(`an HTTP date that names no zone is read as UTC in ${zone}`, () => {
-    const previousZone = process.env["TZ"];
-    process.env["TZ"] = zone;
-    try {
-      const end = new Date(Date.now() + HOUR_MS);
-      assert.notEqual(end.getTimezoneOffset(), 0);
-      const [weekday, day, month, year, time] = end.toUTCString().split(/,? /);
-      const header = `${weekday} ${month} ${day!.replace(/^0/, " ")} ${time} ${year}`;
+for (const TZ of ["America/New_York", "Asia/Tokyo"]) {
+  test(`an HTTP date that names no zone is read as UTC in ${TZ}`, async () => {
+    const args = ["run", "--no-config", "--allow-read", "-"];
+    const { code, stdout, stderr } = await child("deno", args, { env: { TZ }, input: PROGRAM });
 
-      assert.equal(Math.round(new RateLimitError(header).delayMs / HOUR_MS), 1);
-    } finally {
-      if (previousZone === undefined) delete process.env["TZ"];
-      else process.env["TZ"] = previousZone;
-    }
+    assert.equal(code, 0, stderr);
+    assert.deepEqual(JSON.parse(stdout), { isUtc: false, hours: 1 });
   });
 }

@@ -48,10 +48,15 @@ export function findInheritedEncryption(
   const parent = part?.encryptedParent;
   const handlesParent = parent !== undefined && client.handles(parent.urn, parent.queue);
   if (!part?.inheritsEncryption && !handlesParent) return undefined;
-  const encryption = markSupportOf(client.plugins(), "").encryptions.find(({ encrypts }) =>
-    encrypts
-  );
-  return part!.inheritsEncryption || encryption?.hasBuiltInCipher ? encryption : undefined;
+  const { encryptions } = markSupportOf(client.plugins(), "");
+  const candidates = encryptions.filter(({ encrypts }) => encrypts);
+  if (part!.inheritsEncryption) return candidates[0];
+  // The parent's worker may lack another plugin's key. A parent that is itself a part may have no
+  // schema, so a single plugin need not know its URN.
+  const encryption = candidates.length === 1
+    ? candidates[0]
+    : candidates.find((candidate) => candidate.mayKnow(parent!.urn));
+  return encryption?.hasBuiltInCipher ? encryption : undefined;
 }
 
 /** Encrypts the values of one run. Create it in the handler's async context. */

@@ -284,6 +284,27 @@ for (const { part, isListed, queue } of OTHER_PARTS) {
   }, { cipher: aes });
 }
 
+testMarked("a worker with two gdpr plugins encrypts a part with its parent's", async (fixture) => {
+  const worker = fixture.client();
+  const otherSchemas = mapProvider({
+    [DOCUMENT]: { properties: { title: { "x-gdpr-sensitive": true } } },
+  });
+  const otherCipher = new AesGcmCipher(new Uint8Array(32).fill(1));
+  worker.bq.use(gdpr({ schemas: otherSchemas, cipher: otherCipher }));
+  worker.bq.use(gdpr({ schemas, cipher: aes }));
+  for (const { jobs } of [worker, fixture]) {
+    jobs.handle(PAGE, () => EMAIL).handle(JOB, resultsOfParts);
+  }
+  const after = [{ message: PAGE, data: {}, queue: "pages" }];
+  const id = await fixture.jobs.publish(JOB, MARKED, { after });
+  void worker.bq.run({ queue: "pages" });
+  void fixture.bq.run({ queue: "default" });
+  await advanceUntilDone(fixture, id);
+
+  assert.deepEqual(await fixture.jobs.result(id), [EMAIL]);
+  assert.equal((await storedText(fixture)).includes(EMAIL), false);
+}, { cipher: aes });
+
 testMarked("the parts of a marked job's part are encrypted too", async (fixture) => {
   const { jobs } = fixture;
   jobs.handle(JOB, resultsOfParts, { after: () => [{ message: DOCUMENT, data: {} }] });

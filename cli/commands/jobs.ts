@@ -362,9 +362,9 @@ async function runCancel(session: Session, id: string, options: WriterOptions): 
   const bq = await session.companionClient("cancel a job");
   const outbox = await session.outboxForJobs();
   const job = await requireJob(session, bq, id, "cancel", outbox);
-  if (job.outboxError) throw job.outboxError;
   // Allow a job that is already cancelled: repeating a cancel completes one that failed partway.
   if (!isUnfinished(job) && job.state !== "cancelled") {
+    if (job.outboxError) throw job.outboxError;
     throw new Error(`Cannot cancel job '${id}': it has already finished (state: ${job.state})`);
   }
   const queueScope = await session.queues();
@@ -381,7 +381,8 @@ async function runCancel(session: Session, id: string, options: WriterOptions): 
   if (!yes && !dryRun) await confirm(session, "Cancel the job?");
   session.io.signal.throwIfAborted();
   const cancelled = !dryRun && await cancelJob(bq, id, { ...queueScope, outbox });
-  if (out.json) out.jsonLine({ ...job, ...locationJson(session, location), dryRun, cancelled });
+  const details = { ...job, outboxError: formatOutboxError(out, job) };
+  if (out.json) out.jsonLine({ ...details, ...locationJson(session, location), dryRun, cancelled });
   else if (dryRun) out.note("Dry run: nothing was changed.");
   else out.line(cancelled ? `Cancelled '${id}'.` : `Job '${id}' had already finished.`);
   // If the job finished on its own after the plan was shown, the cancellation has failed.

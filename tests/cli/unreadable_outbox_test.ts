@@ -111,6 +111,19 @@ test("an unfinished job is shown and cancelled without the outbox", async () => 
   assert.match(assertExitCode(await command("cancel", "queued", "--yes")).stdout, /^Cancelled/);
 });
 
+test("a cancel is repeated without the outbox, and stops a job that waits there", async () => {
+  const { visit, jobs, command, repairOutbox } = await setUp();
+  await cancelJob(visit.bq, "queued");
+  await visit.bq.consume({ waitMs: 0 });
+  await jobs.publish(REPORT, {}, { messageId: "queued", transaction: null });
+  const publishedAtMs = Date.now();
+  await eventually(() => Date.now() > publishedAtMs);
+
+  assertExitCode(await command("cancel", "queued", "--yes"));
+  repairOutbox();
+  assert.equal((await jobs.status("queued"))?.state, "cancelled");
+});
+
 test("a search is incomplete only while the outbox cannot be read", async () => {
   const { visit, repairOutbox } = await setUp();
   for (const page of [await visit.get("/trace?id=new"), await visit.post("/trace?id=new")]) {

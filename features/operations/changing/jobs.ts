@@ -333,7 +333,7 @@ async function readWhileSmall(
  *   waits there is cancelled too.
  * @returns True if the job was known and had not finished.
  * @throws {BabelQueueError} `invalid_option` if an unfinished part is outside `queues`;
- *   `connection` if the job is finished or unknown, and the outbox cannot be read.
+ *   `connection` if the job is done, failed or unknown, and the outbox cannot be read.
  * @internal Exported for the packages of this library.
  */
 export async function cancelJob(
@@ -348,7 +348,8 @@ export async function cancelJob(
   const { queues, dryRun, outbox } = checkOptions(options, checks);
   const job = await findJob(bq, id, { queues, outbox, skipLargeParts: true });
   if (job === undefined) return false;
-  if (job.outboxError) throw job.outboxError;
+  // A repeated cancel needs no outbox, because its time spends any older row.
+  if (job.outboxError && job.state !== "cancelled") throw job.outboxError;
   const records = new Records(await linkOf(bq));
   for await (const record of queues && !job.outboxRow ? readWithAllParts(records, id) : []) {
     if (isFinal(record.state) || isInQueues(queues, record)) continue;

@@ -114,6 +114,22 @@ test("an import leaves the count of a parent that has run without the part", () 
     assert.deepEqual((await fixture.jobs.status("b"))?.parts, { total: 2, ended: 2, failed: 1 });
   }));
 
+test("a parent that is imported without its parts is published again only after a cancel", () =>
+  withJobs({}, async (fixture) => {
+    const ran = handleBooks(fixture);
+    await publishBook(fixture);
+    const lines = await drop(fixture, "pages");
+    await restore(fixture, lines.filter((line) => line.includes(BOOK)));
+    await publishBook(fixture);
+    await workAfter(fixture, 2 * HOUR);
+    assert.deepEqual(ran, []);
+
+    assert.equal(await fixture.jobs.cancel("b"), true);
+    await publishBook(fixture);
+    await workAfter(fixture, 2 * HOUR);
+    assert.deepEqual(ran, ["page", "page", "book: done,done"]);
+  }));
+
 test("an imported parent keeps its deadline", () =>
   withJobs({}, async (fixture) => {
     const ran = handleBooks(fixture);

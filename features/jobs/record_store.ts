@@ -10,7 +10,7 @@
  *
  * Concurrent requests are batched into one call of the store. But some stores choose a tenant's
  * database by the async context, so for them only requests with the same `batchKey` (any object)
- * are batched. Code that polls records sleeps with `nextPoll` or `sleepUntilAligned`, so that its
+ * are batched. Code that polls records waits with `onNextPoll` or `sleepUntilAligned`, so that its
  * requests are concurrent and can be batched.
  *
  * @module
@@ -354,7 +354,7 @@ export class Records {
    * @returns The poll's sequence number, so that slower pollers can all skip the same polls. It is
    *   always 0 on Cloudflare Workers, where callers cannot share a sleep.
    */
-  nextPoll(): Promise<number> {
+  #nextPoll(): Promise<number> {
     // On Cloudflare Workers (workerd), a sleep dies with the request that began it, so each caller
     // needs its own.
     if (isWorkerd()) this.#pollSleep = undefined;
@@ -373,13 +373,13 @@ export class Records {
    * forgets the listener, so that the shared sleep does not keep a finished job in memory.
    */
   onNextPoll(listener: ((poll: number) => void) | undefined): () => void {
-    void this.nextPoll().then((poll) => listener?.(poll));
+    void this.#nextPoll().then((poll) => listener?.(poll));
     return () => listener = undefined;
   }
 
   /**
    * Sleeps until the clock reaches a multiple of `intervalMs`, so that callers with the same
-   * interval wake together. Watchers use it for their first, more frequent reads.
+   * interval wake together. Watchers use it between their reads.
    */
   sleepUntilAligned(intervalMs: number): Promise<unknown> {
     const sharedSleep = isWorkerd() ? undefined : this.#alignedSleepsByInterval.get(intervalMs);

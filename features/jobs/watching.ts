@@ -1,9 +1,9 @@
 /**
  * Implements `Jobs.watch` by polling a job's stored _record_ until its state is final.
  *
- * A new job may finish quickly, so it first gets _early_ reads, at short and growing intervals.
- * Then the watcher joins the client's shared poll (`Records.nextPoll`), and later skips every
- * second poll. A write by this process through the same companion wakes the watcher immediately.
+ * The younger a job is, the sooner it is likely to end, so the interval between reads grows with its
+ * age (`chooseInterval`). Watchers with the same interval wake together, and share one call of the
+ * store. A write by this process through the same companion wakes the watcher immediately.
  *
  * Polling can miss a change, and notices the end of a long job about 260 ms late on average.
  *
@@ -20,12 +20,11 @@ import type { Records } from "./record_store.ts";
 import { belongsToOtherStart } from "./starts.ts";
 import type { JobStatus, JobWatchOptions } from "./types.ts";
 
-/** After this many shared polls, a watcher starts to skip every second one. */
-const POLLS_BEFORE_SLOWDOWN = 8;
+const MIN_INTERVAL_MS = 4;
+const MAX_INTERVAL_MS = 512;
 
-/** The bounds of the interval between early reads, which is about a quarter of the job's age. */
-const MIN_EARLY_INTERVAL_MS = 4;
-const MAX_EARLY_INTERVAL_MS = 128;
+/** The shortest interval during an outage, and for a sparing watcher of a job that is under way. */
+const SPARING_INTERVAL_MS = 256;
 
 /**
  * Yields each change of a job. It keeps polling during an outage, and returns on an abort.
@@ -47,8 +46,11 @@ export async function* watchJob(
   let lastStatusJson: string | undefined;
   let lastRecord: JobRecord | undefined;
   const startedAtMs = records.clock.elapsed();
+  // An edge platform limits the requests of an invocation, and some stores cannot share calls.
+  let isSparing = records.link.isAtEdge || records.link.calls.place === undefined;
+  let isFirstRead = true;
   try {
-    for (let pollCount = 0; !signal?.aborted;) {
+    while (!signal?.aborted) {
       if (records.link.host.closing.aborted) {
         throw closedError(`follow job '${id}'`, "the client is closed");
       }
@@ -76,21 +78,16 @@ export async function* watchJob(
         }
         if (!isFinal(status.state)) lastRecord = record;
       }
-      const earlyIntervalMs = readResult &&
-        chooseEarlyInterval(record, records.clock.elapsed() - startedAtMs, records.now());
-      if (earlyIntervalMs !== undefined) {
-        const earlySleep = records.sleepUntilAligned(earlyIntervalMs);
-        await firstOf(Promise.race([nextLocalWrite.promise, earlySleep]), signal, toUndefined);
-        continue;
-      }
-      const waitForPoll = (): Promise<number | undefined> =>
-        firstOf(Promise.race([nextLocalWrite.promise, records.nextPoll()]), signal, toUndefined);
-      const pollNumber = await waitForPoll();
-      pollCount++;
-      // All slow watchers skip the odd polls, so that their reads still coincide.
-      if (pollNumber !== undefined && pollNumber % 2 === 1 && pollCount >= POLLS_BEFORE_SLOWDOWN) {
-        await waitForPoll();
-      }
+      // Progress renews a record, so a watcher that finds its job under way cannot tell its age.
+      if (readResult && isFirstRead) isSparing ||= isUnderWay(record);
+      isFirstRead &&= readResult === undefined;
+      const sinceWriteMs = record ? records.now() - record.updatedAtMs : 0;
+      const ageMs = Math.max(records.clock.elapsed() - startedAtMs, sinceWriteMs);
+      const intervalMs = chooseInterval(record, ageMs, isSparing);
+      const sleeping = records.sleepUntilAligned(
+        readResult ? intervalMs : Math.max(intervalMs, SPARING_INTERVAL_MS),
+      );
+      await firstOf(Promise.race([nextLocalWrite.promise, sleeping]), signal, toUndefined);
     }
   } finally {
     stopListening();
@@ -107,17 +104,24 @@ function watchedStatusOf(
   return hasRestarted && record.previous ? record.previous : statusOf(id, record);
 }
 
-/** Returns the interval for early reads, or undefined if the job is unlikely to finish soon. */
-function chooseEarlyInterval(
-  record: JobRecord | undefined,
-  watchDurationMs: number,
-  nowMs: number,
-): number | undefined {
-  if (record !== undefined && (record.state !== "waiting" || record.group)) return undefined;
-  const ageMs = Math.max(watchDurationMs, nowMs - (record?.updatedAtMs ?? nowMs));
+/** Returns true for a job that has started, and for a parent. */
+function isUnderWay(record: JobRecord | undefined): boolean {
+  return record !== undefined && (record.state !== "waiting" || record.group !== undefined);
+}
+
+/**
+ * Returns the time until the next read, which is a quarter of the job's age. A running job is read
+ * more often, because someone may be waiting for it, whereas a backlog must cost few reads.
+ *
+ * @param isSparing True to make fewer reads, and to notice the job's end later.
+ */
+function chooseInterval(record: JobRecord | undefined, ageMs: number, isSparing: boolean): number {
+  let wantedMs = ageMs / 4;
+  if (isSparing) wantedMs = Math.max(ageMs / 3, isUnderWay(record) ? SPARING_INTERVAL_MS : 0);
+  else if (record?.state === "running") wantedMs = Math.min(wantedMs, 4 * Math.sqrt(ageMs));
   // Round down to a power of two, so that watchers of jobs of a similar age share their sleeps.
-  const intervalMs = Math.max(MIN_EARLY_INTERVAL_MS, 2 ** Math.floor(Math.log2(ageMs / 4)));
-  return intervalMs <= MAX_EARLY_INTERVAL_MS ? intervalMs : undefined;
+  const intervalMs = 2 ** Math.floor(Math.log2(wantedMs));
+  return Math.min(Math.max(MIN_INTERVAL_MS, intervalMs), MAX_INTERVAL_MS);
 }
 
 export function unknownJobError(id: string): BabelQueueError {

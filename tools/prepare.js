@@ -27,8 +27,9 @@ const isInPnpmClone = env["npm_config_user_agent"]?.startsWith("pnpm/") &&
   npmPath?.endsWith("npm-cli.js") && env["pnpm_config_strict_dep_builds"] === "false";
 
 if (isInNpmClone || isInPnpmClone) {
+  installRolldownForThisMachine();
   const { compileInPlace } = await import("./install/git_form.js");
-  compileInPlace();
+  await compileInPlace();
 } else if (
   npmPath !== undefined &&
   npmCommand !== undefined &&
@@ -42,4 +43,16 @@ if (isInNpmClone || isInPnpmClone) {
   const nestedEnv = { ...env, [NESTED_INSTALL_VARIABLE]: "1" };
   const { status } = spawnSync(process.execPath, args, { stdio: "inherit", env: nestedEnv });
   process.exitCode = status ?? 1;
+}
+
+/**
+ * Installs again if Rolldown's native code is missing. A user who builds for another machine, as
+ * with `npm install --os=linux --cpu=arm64`, gets that machine's Rolldown in the temporary clone.
+ */
+function installRolldownForThisMachine() {
+  // Try the import in a child process, because Node would remember its failure in this one.
+  const probe = spawnSync(process.execPath, ["--input-type=module", "--eval", `import "rolldown"`]);
+  if (probe.status === 0 || npmPath === undefined) return;
+  const flags = ["--os=", "--cpu=", "--libc=", "--include=optional", "--ignore-scripts"];
+  spawnSync(process.execPath, [npmPath, "install", "--no-save", ...flags], { stdio: "inherit" });
 }

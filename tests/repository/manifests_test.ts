@@ -155,8 +155,8 @@ test("from a registry, the CLI fetches its SQL clients in the ranges of its peer
   );
 });
 
-test("an install from a git URL needs only the compiler to build", () => {
-  assert.deepEqual(Object.keys(packageJson.devDependencies ?? {}), ["typescript-5.6"]);
+test("an install from a git URL needs only the bundler and the compiler to build", () => {
+  assert.deepEqual(Object.keys(packageJson.devDependencies ?? {}), ["rolldown", "typescript-5.6"]);
   assert.equal(packageJson.optionalDependencies, undefined);
 });
 

@@ -9,6 +9,7 @@
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { posix } from "node:path";
+import { joinModules } from "./joined_modules.js";
 import { widened } from "./widened_types.js";
 
 const ts = createRequire(import.meta.url)("typescript-5.6");
@@ -22,17 +23,18 @@ const compilerOptions = {
 };
 
 /** Compiles into `dist/` in the working directory, and points `package.json` and the CLI at it. */
-export function compileInPlace() {
+export async function compileInPlace() {
   const manifest = JSON.parse(readFileSync("package.json", "utf8"));
   // Removing `scripts` keeps npm from running `prepare` again when it packs the clone.
   for (const field of ["scripts", "workspaces", "devDependencies"]) delete manifest[field];
-  const sources = new Set([CLI_SOURCE]);
+  const entrySources = { ...manifest.exports, "./cli/bin": CLI_SOURCE };
+  const sources = new Set(Object.values(entrySources).map((source) => posix.normalize(source)));
   for (const [name, source] of Object.entries(manifest.exports)) {
-    sources.add(posix.normalize(source));
     manifest.exports[name] = { types: distPath(source, ".d.ts"), default: distPath(source, ".js") };
   }
   // Iterating a `Set` also visits the items added on the way, so this follows imports transitively.
   for (const source of sources) for (const imported of compile(source)) sources.add(imported);
+  await joinModules("dist", { name: manifest.name, exports: entrySources });
 
   // npm links the `bin` path that it read before `prepare` ran, so overwrite the launcher in place.
   const launcherPath = manifest.bin.babelqueue;

@@ -26,11 +26,12 @@ export interface Packed {
 
 /**
  * Writes a package's tarball to `.out/`. It runs `deno pack`, unpacks the result in `scratch`, adds
- * what is missing, and packs it again. The additions are the manifest fields that npm users expect,
- * the core as a peer dependency, the license, and types adapted to older TypeScript versions.
+ * what is missing, joins the modules, and packs it again. The additions are the manifest fields that
+ * npm users expect, the core as a peer dependency, the license, and types adapted to older
+ * TypeScript versions.
  */
-export async function npmForm({ config, folder }: Package, scratch: string): Promise<Packed> {
-  const { name, version } = config;
+export async function npmForm(pkg: Package, scratch: string): Promise<Packed> {
+  const { config: { name, version }, folder } = pkg;
   const tarballName = `${name.replace("@", "").replace("/", "-")}-${version}.tgz`;
   const tarball = `${root}.out/${tarballName}`;
   const workFolder = `${scratch}/${tarballName}.d`;
@@ -43,6 +44,7 @@ export async function npmForm({ config, folder }: Package, scratch: string): Pro
   );
   // Use relative paths, because GNU tar mistakes the `C:` of a Windows path for a host name.
   must("unpack", await run("tar", ["xzf", tarballName], { cwd: workFolder }));
+  await joinModules(pkg, `${workFolder}/package`);
 
   const manifestPath = `${workFolder}/package/package.json`;
   const packedManifest = JSON.parse(await Deno.readTextFile(manifestPath));
@@ -68,6 +70,15 @@ export async function npmForm({ config, folder }: Package, scratch: string): Pro
     .filter((imported) => !declared.has(imported))
     .map((imported) => `${name} imports ${imported}, which is none of its dependencies`);
   return { tarball, problems };
+}
+
+/** Runs Rolldown in a child process, because a native addon needs more permissions than tools have. */
+async function joinModules({ config, folder, entries }: Package, unpacked: string): Promise<void> {
+  const exports = Object.fromEntries(
+    entries.map(([subpath, path]) => [subpath, path.slice(folder.length)]),
+  );
+  const args = [unpacked, JSON.stringify({ name: config.name, exports })];
+  must("join the modules", await deno(["run", "-A", "tools/install/joined_modules.js", ...args]));
 }
 
 /** Adds a shebang to a package's executables, and returns the manifest fields that declare them. */

@@ -5,6 +5,8 @@
  * @module
  */
 
+import { expectPage } from "./git_command.ts";
+import { checkLoadedFiles } from "./loaded_files.ts";
 import { Project, type Setup } from "./project.ts";
 
 const BIN = "node_modules/.bin/bq";
@@ -34,6 +36,9 @@ export async function checkCli(setup: Setup, tarballs: readonly string[]): Promi
   await project.expectOnPlatform("deno", ["run", ...permissions, "npm:@bq/cli/bq", ...peek], [
     ORDER_JSON,
   ]);
+  await checkLoadedFiles(project, "@bq/");
+  // The inspector's server and its demo are in chunks that only this kind of command loads.
+  await expectPage(project, `${project.folder}/${BIN}`, ["demo"], "orders");
 
   // The completion script must register the name that started the CLI, or the one in `--name`.
   const completion = ["completion", "bash"];

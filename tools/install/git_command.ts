@@ -48,7 +48,7 @@ export async function checkLibraryWithoutCli(project: Project, platform: Platfor
 }
 
 /** Starts a command that serves the web UI, opens the URL that it prints, and checks for `text`. */
-async function expectPage(
+export async function expectPage(
   project: Project,
   program: string,
   args: readonly string[],

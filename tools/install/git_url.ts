@@ -12,6 +12,7 @@ import { must } from "./npm_form.ts";
 import { root, run } from "../shell.ts";
 import { checkCliWithGitInstall } from "./command.ts";
 import { checkCliFromGitUrl, checkLibraryWithoutCli } from "./git_command.ts";
+import { checkLoadedFiles } from "./loaded_files.ts";
 import { checkNestjsFromGitUrl } from "./nestjs.ts";
 import { CLIENTS, HANDLED_OUTPUT } from "./programs.ts";
 import { Project, type Setup } from "./project.ts";
@@ -46,6 +47,7 @@ export async function checkGitUrl(
     await project.expectOnPlatform(platform, ["clients.js"], installHints);
     await project.add(installer, [clientSpecifier("ioredis")!]);
     await project.expectOnPlatform(platform, ["main.ts"], HANDLED_OUTPUT);
+    if (installer === "npm") await checkLoadedFiles(project, "@bq/core/");
     await checkLibraryWithoutCli(project, platform);
     await checkCliFromGitUrl(project);
     await checkCliWithGitInstall(project, installer, await pendingTarballs);

@@ -58,6 +58,9 @@ const MAX_SWEEP_BYTES = 4_194_304;
 /** The number of records that a sweep claims after a failure, which may have been a timeout. */
 const CAUTIOUS_SWEEP_RECORDS = 16;
 
+/** How early a timer can fire, because runtimes round its start and its delay down. */
+const MAX_TIMER_LEAD_MS = 2;
+
 /**
  * A record and its version, as last read or written. Both are absent if nothing is stored. An
  * expired or unreadable record has only a version, which is needed to overwrite it.
@@ -384,7 +387,9 @@ export class Records {
   sleepUntilAligned(intervalMs: number): Promise<unknown> {
     const sharedSleep = isWorkerd() ? undefined : this.#alignedSleepsByInterval.get(intervalMs);
     if (sharedSleep !== undefined) return sharedSleep;
-    const waitMs = intervalMs - this.clock.elapsed() % intervalMs;
+    // A timer that fired early must not be followed by a second sleep until the same multiple.
+    const waitMs = intervalMs + MAX_TIMER_LEAD_MS -
+      (this.clock.elapsed() + MAX_TIMER_LEAD_MS) % intervalMs;
     const sleeping = sleep(this.clock, waitMs, this.link.host.closing)
       .then(() => this.#alignedSleepsByInterval.delete(intervalMs));
     this.#alignedSleepsByInterval.set(intervalMs, sleeping);

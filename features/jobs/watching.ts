@@ -81,7 +81,8 @@ export async function* watchJob(
       // Progress renews a record, so a watcher that finds its job under way cannot tell its age.
       if (readResult && isFirstRead) isSparing ||= isUnderWay(record);
       isFirstRead &&= readResult === undefined;
-      const sinceWriteMs = record ? records.now() - record.updatedAtMs : 0;
+      const knowsAge = record !== undefined && !(isSparing && isUnderWay(record));
+      const sinceWriteMs = knowsAge ? records.now() - record.updatedAtMs : 0;
       const ageMs = Math.max(records.clock.elapsed() - startedAtMs, sinceWriteMs);
       const intervalMs = chooseInterval(record, ageMs, isSparing);
       const sleeping = records.sleepUntilAligned(

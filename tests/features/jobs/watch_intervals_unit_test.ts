@@ -71,6 +71,26 @@ for (const { ms, maxLagMs } of LAGS) {
     }));
 }
 
+test("a late watcher of a job without progress starts with an interval of 256 ms", async () => {
+  const [clock, store, queues] = [fakeClock(), new MemoryCompanionStore(), new MemoryStore()];
+  const createClient = (): BabelQueue =>
+    new BabelQueue(memory({ store: queues }), { clock, companion: defineCompanion(store) });
+  const [watcher, worker] = [createClient(), createClient()];
+  new Jobs(worker).handle(URN, async (_, ctx) => {
+    await clock.sleep(2_100, ctx.signal);
+    return clock.elapsed();
+  });
+  void worker.run();
+  const jobs = new Jobs(watcher);
+  const id = await jobs.publish(URN, {});
+  await clock.advance(2_060);
+  const lag = jobs.result(id).then((endMs) => clock.elapsed() - Number(endMs));
+  await clock.advance(1_000);
+  await advanceUntilSettled(Promise.all([watcher.close(), worker.close()]), clock);
+
+  assert.ok(await lag <= 256, `the lag is ${await lag} ms`);
+});
+
 const BUDGETS = [
   // Cloudflare's free plan allows 50 requests.
   { what: "a new job at the edge", traits: { isAtEdge: true }, maxReads: 45 },
@@ -92,3 +112,30 @@ for (const { what, traits = {}, queue = "default", afterMs = 0, maxReads } of BU
       assert.ok(reads >= 20 && reads <= maxReads, `${reads} reads`);
     }));
 }
+
+test("a watcher reads once in each interval, even if timers fire early", async () => {
+  const [clock, store] = [fakeClock(), new MemoryCompanionStore()];
+  const find = store.find.bind(store);
+  let reads = 0;
+  store.find = (...args) => {
+    reads++;
+    return find(...args);
+  };
+  const bq = new BabelQueue(memory(), {
+    companion: defineCompanion(store),
+    clock: {
+      now: () => clock.now(),
+      elapsed: () => clock.elapsed(),
+      sleep: (ms, signal) => clock.sleep(ms > 1 ? ms - 1 : ms, signal),
+    },
+  });
+  const jobs = new Jobs(bq);
+  jobs.result(await jobs.publish(URN, {})).catch(() => {});
+  await clock.advance(4_000);
+  const readsBefore = reads;
+  await clock.advance(10 * 512);
+  const readsInTenIntervals = reads - readsBefore;
+  await advanceUntilSettled(bq.close(), clock);
+
+  assert.equal(readsInTenIntervals, 10);
+});

@@ -1,5 +1,5 @@
 /**
- * A serverless function for `cold_start.bench.ts`: publishes one message to Redis.
+ * A serverless function for both benchmarks in this directory: publishes one message to Redis.
  *
  * @module
  */

@@ -2,7 +2,8 @@
  * Measures the time from publishing a 5 ms job to receiving its result, compared with BullMQ's
  * `waitUntilFinished`. The workers run in a child process: this file, with the argument `worker`.
  *
- * This library polls for the result, so a longer job's result arrives with a longer delay.
+ * This library polls for the result, less often as a job gets older. For longer jobs, the benchmark
+ * therefore also measures the _lag_: the time from the handler's end until its result arrives.
  *
  * @module
  */
@@ -21,6 +22,12 @@ import { createClient, work } from "./client.ts";
 
 const REQUEST_COUNT = 41;
 const REQUEST_GAP_MS = 30;
+
+/** The type of the longer jobs, which wait for a given time and return the time of their end. */
+const SLOW_URN = "urn:babel:bench:export";
+/** The number of longer jobs in each range. Their durations are spread evenly over the range. */
+const SLOW_JOB_COUNT = 16;
+const SLOW_RANGES_MS = [[300, 1_000], [2_000, 4_000]] as const;
 
 if (process.argv[2] === "worker") await runWorkers(Number(process.argv[3]));
 else {
@@ -50,9 +57,36 @@ async function runWorkers(port: number): Promise<void> {
   const { connection, ...location } = connectionSettings(port);
   const { bq, jobs, close } = createClient(location);
   jobs.handle(URN, work);
-  const [running, bullWorker] = [bq.run(), new Worker(location.queue, work, { connection })];
+  jobs.handle<{ durationMs: number }>(SLOW_URN, workSlowly);
+  const running = bq.run();
+  const bullWorker = new Worker(
+    location.queue,
+    (job) => job.name === SLOW_URN ? workSlowly(job.data) : work(),
+    { connection },
+  );
   await once(process.stdin.resume(), "end");
   await Promise.all([close(), bullWorker.close(), running]);
+}
+
+async function workSlowly({ durationMs }: { durationMs: number }): Promise<number> {
+  await systemClock.sleep(durationMs);
+  return Date.now();
+}
+
+/** Runs the longer jobs one at a time, and prints their mean lag. `runJob` returns the result. */
+async function reportLag(
+  title: string,
+  runJob: (data: { durationMs: number }) => Promise<unknown>,
+): Promise<void> {
+  for (const [minMs, maxMs] of SLOW_RANGES_MS) {
+    let totalLagMs = 0;
+    for (let index = 0; index < SLOW_JOB_COUNT; index++) {
+      const durationMs = minMs + (maxMs - minMs) * index / (SLOW_JOB_COUNT - 1);
+      const endedAtMs = Number(await runJob({ durationMs }));
+      totalLagMs += Date.now() - endedAtMs;
+    }
+    report(`mean lag in ms after ${minMs} to ${maxMs} ms, ${title}`, totalLagMs / SLOW_JOB_COUNT);
+  }
 }
 
 async function compare(port: number, label: string): Promise<void> {
@@ -84,6 +118,15 @@ async function compare(port: number, label: string): Promise<void> {
   }
   for (const [index, name] of Object.keys(contenders).entries()) {
     report(`milliseconds to a result, ${name}, ${label}`, median(waitsMsByContender[index]!));
+  }
+  if (label === AWAY) {
+    await Promise.all([
+      reportLag(`ours, ${label}`, async (data) => jobs.result(await jobs.publish(SLOW_URN, data))),
+      reportLag(
+        `BullMQ, ${label}`,
+        async (data) => (await bullQueue.add(SLOW_URN, data)).waitUntilFinished(bullEvents),
+      ),
+    ]);
   }
   workerProcess.stdin.end();
   await Promise.all([close(), bullQueue.close(), bullEvents.close(), once(workerProcess, "exit")]);

@@ -60,6 +60,15 @@ export const TEN_WAITING_HANDLERS: Workload = {
   work: sleepFiveMs,
 };
 
+/** An extra workload for jobs, which shows the cost of each library's own work. */
+export const EMPTY_HANDLERS: Workload = {
+  title: "50 empty handlers",
+  handlers: 50,
+  expectedPeak: 1,
+  count: 10_000,
+  work() {},
+};
+
 /**
  * The fraction of messages at each end of a round that is not timed. At the start the prefetch is
  * still growing, and at the end the queue runs empty.

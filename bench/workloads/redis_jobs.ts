@@ -12,6 +12,7 @@ import { items } from "../support/broker_ours.ts";
 import { atDistance } from "../support/distance.ts";
 import { URN } from "../support/load.ts";
 import type { Contest, Round } from "./contest.ts";
+import { EMPTY_HANDLERS } from "./meter.ts";
 
 const HOST = "127.0.0.1";
 const BATCH_SIZE = 500;
@@ -22,6 +23,7 @@ export async function start(): Promise<Contest> {
   const broker = await startRedis({ own: true });
   const proxy = await atDistance(broker.port);
   return {
+    extraWorkloads: [EMPTY_HANDLERS],
     async ours(round) {
       const queue = `bench-${crypto.randomUUID()}`;
       const publisher = createClient({ url: broker.url, queue });

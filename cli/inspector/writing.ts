@@ -38,7 +38,7 @@ import { fatesOf, warnOfTrialFailures } from "./trial.ts";
 import { editableText, editPage } from "./views/edit.ts";
 import type { Html } from "./views/format.ts";
 import { scheduleRemovedPage } from "./views/outcome.ts";
-import { planPage } from "./views/plan.ts";
+import { planPage, type RefusedTarget } from "./views/plan.ts";
 import { removalPage } from "./views/schedules.ts";
 
 /** Creates middleware that responds with 403 unless the `write` option is set. */
@@ -87,8 +87,12 @@ export function addPlanRoutes(app: Hono, site: Site): void {
     const form = await readForm(c);
     const { refs, where, isTrial, max } = readScope(c, site, form, selection);
     const requestedTarget = form.get("to")?.trim();
-    const toQueue = requestedTarget ? site.requireAllowedQueue(requestedTarget) : undefined;
     const deadLetterQueue = site.nameOf({ queue, dead: true });
+    if (requestedTarget === deadLetterQueue) {
+      const problem = `These messages are already in '${deadLetterQueue}'. Enter another queue.`;
+      return refuseTarget(c, site, { name: requestedTarget, problem });
+    }
+    const toQueue = requestedTarget ? site.requireAllowedQueue(requestedTarget) : undefined;
 
     await site.connect();
 
@@ -137,6 +141,10 @@ export function addPlanRoutes(app: Hono, site: Site): void {
           break;
       }
     } catch (error) {
+      if (toQueue !== undefined && isInvalidTargetError(error)) {
+        const problem = "This is not a valid queue name. Enter another queue.";
+        return refuseTarget(c, site, { name: toQueue, problem });
+      }
       // If the edited data was rejected, show the editor again with the user's text and the reason.
       if (operation.kind !== "edit" || !isInvalidDataError(error)) throw error;
       const { whole, text } = operation;
@@ -230,6 +238,23 @@ async function requireSchedule(c: Context, site: Site): Promise<Schedule> {
 
 function throwUnknownSchedule(name: string): never {
   throw new HTTPException(404, { message: `Cannot find the schedule '${name}'.` });
+}
+
+/**
+ * Shows the plan from which the user asked for another target again, with the problem in its form.
+ * If that plan has expired or started, it has no form any more, so this throws HTTP 400.
+ */
+function refuseTarget(c: Context, site: Site, target: RefusedTarget): Response | Promise<Response> {
+  const previous = site.plans.find(c.req.query("previous") ?? "");
+  if (previous === undefined || previous.progress !== undefined) {
+    throw new HTTPException(400, { message: `Cannot plan with this target. ${target.problem}` });
+  }
+  return c.html(planPage(site, previous, [], target), 400);
+}
+
+function isInvalidTargetError(error: unknown): boolean {
+  return error instanceof BabelQueueError && error.code === "invalid_option" &&
+    error.message.includes("'toQueue'");
 }
 
 function isInvalidDataError(error: unknown): error is BabelQueueError {

@@ -146,6 +146,7 @@ input[aria-invalid="true"] { border-color: var(--bad); }
   background: var(--bad-soft);
 }
 .problem h3, .problem p { color: var(--bad); }
+.field-problem { flex-basis: 100%; color: var(--bad); overflow-wrap: anywhere; }
 .problem .code { padding: 6px 0 0; }
 mark { border-radius: 3px; background: var(--bad); color: var(--card); }
 .empty { display: grid; justify-items: center; gap: 8px; padding: 56px var(--pad); text-align: center; }

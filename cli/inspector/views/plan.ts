@@ -117,8 +117,19 @@ function exitLink(
     : html`<a class="${className}" href="${url}">${text}</a>`;
 }
 
+/** What the user entered as another target queue, and why it cannot be used. */
+export interface RefusedTarget {
+  readonly name: string;
+  readonly problem: string;
+}
+
 /** Renders the plan's current step. `fates` is empty except after a trial. */
-export function planPage(site: Site, tracked: TrackedPlan, fates: readonly Fate[]): Html {
+export function planPage(
+  site: Site,
+  tracked: TrackedPlan,
+  fates: readonly Fate[],
+  refusedTarget?: RefusedTarget,
+): Html {
   const { plan, progress, report, retryOf } = tracked;
   const parents = retryOf
     ? retryParents(site, retryOf)
@@ -134,7 +145,7 @@ export function planPage(site: Site, tracked: TrackedPlan, fates: readonly Fate[
     }`
     : progress
     ? progressStep(site, tracked, progress)
-    : previewStep(site, tracked, title);
+    : previewStep(site, tracked, title, refusedTarget);
   const content = html`
     <div class="heading">
       <h1>${title}</h1>
@@ -175,7 +186,11 @@ function replanForm(
  * Renders the forms for the variants that apply to this plan: a trial, a different target queue, or
  * (on Kafka and Pulsar) sending to every consumer group instead of only the one that failed.
  */
-function variantForms(site: Site, tracked: TrackedPlan): Html | undefined {
+function variantForms(
+  site: Site,
+  tracked: TrackedPlan,
+  refusedTarget: RefusedTarget | undefined,
+): Html | undefined {
   const { plan, isTrial } = tracked;
   // A drop has no variants. Timers and retries can only have a trial, which needs enough messages.
   if (plan.action === "drop" || (plan.timers && plan.count <= TRIAL_SIZE)) return undefined;
@@ -188,16 +203,25 @@ function variantForms(site: Site, tracked: TrackedPlan): Html | undefined {
   const trialField = html`<input type="hidden" name="trial" value="${`${isTrial}`}">`;
   const everyGroupControls =
     html`${trialField}<button class="button" name="everyGroup" value="true">Plan for every group</button>`;
+  // The focus scrolls the form into view, which on a phone is below the plan's summary.
+  const refusedAttributes = refusedTarget &&
+    html`value="${refusedTarget.name}" aria-invalid="true" aria-describedby="target-problem" autofocus`;
+  const targetProblem = refusedTarget &&
+    html`<p class="field-problem" id="target-problem" role="alert">${
+      displayText(refusedTarget.problem, 500)
+    }</p>`;
+  const targetOptions = { omittedField: "to", query: { previous: tracked.id } };
   const targetControls = html`
     ${trialField}
     <input name="to" aria-label="Another target" placeholder="Name of another queue" required
-      autocomplete="off" spellcheck="false">
+      autocomplete="off" spellcheck="false" ${refusedAttributes}>
     <button class="button">Plan with this target</button>
+    ${targetProblem}
   `;
   return html`
     <div class="foot actions">
       ${plan.count > TRIAL_SIZE && replanForm(site, tracked, trialButton)}
-      ${!plan.timers && replanForm(site, tracked, targetControls, { omittedField: "to" })}
+      ${!plan.timers && replanForm(site, tracked, targetControls, targetOptions)}
       ${!plan.timers && Object.keys(plan.groups).length > 0 &&
         replanForm(site, tracked, everyGroupControls)}
     </div>
@@ -253,7 +277,12 @@ function workQueueOf(
     queue;
 }
 
-function previewStep(site: Site, tracked: TrackedPlan, title: string): Html {
+function previewStep(
+  site: Site,
+  tracked: TrackedPlan,
+  title: string,
+  refusedTarget: RefusedTarget | undefined,
+): Html {
   const { id, plan, queue, where, change, picked: tickedRowCount, retryOf, trialWarning } = tracked;
   const scheduleName = scheduleNameOf(tracked);
   const filter = where === ""
@@ -289,7 +318,7 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string): Html {
     const emptyCard = emptyState("inbox", "Nothing to do", "This plan affects no messages.", link);
     // If messages were skipped because they have no target queue, let the user name one.
     return html`${warnings}${emptyCard}<section class="card">${summary}${
-      plan.skipped["noTarget"] && variantForms(site, tracked)
+      plan.skipped["noTarget"] && variantForms(site, tracked, refusedTarget)
     }</section>`;
   }
   const isDrop = plan.action === "drop";
@@ -332,7 +361,7 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string): Html {
       ${!offer?.mainButton && cancelLink}
       ${hasRateField && rateField}
     </form>
-    ${variantForms(site, tracked)}
+    ${variantForms(site, tracked, refusedTarget)}
   `;
   return html`
     ${isDrop && dropWarning}

@@ -57,7 +57,6 @@ export function due(atMs: number | null | undefined): string {
 
 const LIMIT_TEXTS: Readonly<Record<string, string>> = {
   priority: "waiting for queues with a higher priority",
-  rateLimit: "waiting for a rate limit",
   sharedConcurrency: "waiting for a permit of a shared cap",
 };
 
@@ -74,13 +73,21 @@ export function workerState(worker: FoundWorker): string {
 /** Says what a `limited` worker is waiting for. Undefined for a worker in any other state. */
 export function limitText({ state, paused, stalled, waits }: FoundWorker): string | undefined {
   if (state !== "working" || paused) return undefined;
+  if (stalled?.reason === "rateLimit") return rateLimitText(waits);
   if (stalled) return LIMIT_TEXTS[stalled.reason];
   if (waits?.keys?.some(({ isAtCap, waiting }) => isAtCap && waiting > 0)) {
     return "holding messages whose key is at its cap";
   }
   if (waits?.fullCap) return LIMIT_TEXTS.sharedConcurrency;
-  if (waits?.rateLimits) return LIMIT_TEXTS.rateLimit;
+  if (waits?.rateLimits) return rateLimitText(waits);
   return waits?.behind && LIMIT_TEXTS.priority;
+}
+
+/** Names the rate limits that a worker has reached, as far as the user has given them names. */
+function rateLimitText(waits: FoundWorker["waits"]): string {
+  const names = new Set(waits?.rateLimits?.flatMap(({ name }) => name ? `'${name}'` : []));
+  if (names.size === 0) return "waiting for a rate limit";
+  return `waiting for the rate limit ${[...names].join(" or ")}`;
 }
 
 /** Describes a timer whose due time is only the deadline for a job's parts. */

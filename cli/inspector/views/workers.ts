@@ -182,7 +182,7 @@ function workerRow(site: Site, worker: FoundWorker, isPaused: boolean, isSilent 
       <td data-label="State">
         <span class="chip ${chipClass}">${displayText(stateText)}</span>
         ${isPaused && paused !== "manual" && html`<p class="quiet">pause not confirmed</p>`}
-        ${limit && html`<p class="quiet">${limit}</p>`}
+        ${limit && html`<p class="quiet">${displayText(limit, 500)}</p>`}
         ${worker.shared && html`<p class="quiet">permits: ${permitsText(worker)}</p>`}
       </td>
       <td class="number" data-label="Running">${formatCount(runningCount)} of ${formatCount(

@@ -14,6 +14,7 @@ import assert from "node:assert/strict";
 import { eventually } from "../../fixtures/harness.ts";
 import { Crew, DAY_MS } from "../crew.ts";
 import { ORDER } from "../shop.ts";
+import { publish, startWorker } from "../waiting.ts";
 import { linksTo, linkTo, test, visibleText, Visit } from "./site.ts";
 
 /** Registers a test with a crew, and an inspector that shares the crew's companion. */
@@ -157,4 +158,19 @@ test("without a companion, a pause returns 400", async () => {
 test("without a companion, a queue's page does not offer timers", async () => {
   const visit = new Visit();
   assert.doesNotMatch(visibleText(await visit.get("/messages?queue=orders")), /Timers/);
+});
+
+visitTest("/workers names only the rate limit that a worker waits for", async (crew, visit) => {
+  await publish(crew, "orders", 5, { customer: "acme", isQuick: true });
+  startWorker(crew, "web-1", {
+    rateLimit: [
+      { name: "requests", max: 1_000, perMs: DAY_MS },
+      { name: "tokens", max: 1, perMs: DAY_MS },
+    ],
+  });
+
+  await eventually(async () => {
+    const text = visibleText(await visit.get("/workers"));
+    assert.match(text, /limited waiting for the rate limit 'tokens' 0 of/);
+  }, { timeoutMs: 40_000 });
 });

@@ -24,14 +24,16 @@ import { confirm } from "../steps/consent.ts";
 import { EXIT, UsageError } from "../terminal/exit.ts";
 import {
   cancelEffect,
+  canRetry,
+  currentPartError,
   FAILURES_EXPIRE,
   filterOf,
-  hasOutdatedPartError,
   IN_OUTBOX,
   isUnfinished,
   JOB_STATES,
   jobProgress,
   LIST_INCOMPLETE,
+  MAY_BE_IN_OUTBOX,
   MAY_MISS_OLD_JOBS,
   MAY_MISS_STUCK_JOBS,
   NO_RECORD,
@@ -39,7 +41,6 @@ import {
   noneFound,
   otherPartsLabel,
   partCounts,
-  PARTS_WERE_RETRIED,
   progressOf,
   retryLine,
   SEARCH_CUT,
@@ -239,8 +240,10 @@ function partsColumns(jobs: readonly JobDetails[]): Column<JobDetails>[] {
   return [{ title: "PARTS", cell: ({ parts }) => parts ? number(parts.total) : "", right: true }];
 }
 
-function formatError(out: Session["out"], { error }: JobDetails): string | undefined {
-  return error && out.redact(oneLineError(`${error.name}: ${error.message}`));
+function formatError(out: Session["out"], job: JobDetails): string | undefined {
+  const { error } = job;
+  const text = currentPartError(job) ?? (error && `${error.name}: ${error.message}`);
+  return text && out.redact(oneLineError(text));
 }
 
 function formatOutboxError(out: Session["out"], { outboxError }: JobDetails): string | undefined {
@@ -250,7 +253,7 @@ function formatOutboxError(out: Session["out"], { outboxError }: JobDetails): st
 /** A terminal truncates long cells, so there the error's message comes before its class name. */
 function errorColumns({ out, io }: Session, jobs: readonly JobDetails[]): Column<JobDetails>[] {
   const cell = (job: JobDetails): string =>
-    io.stdout.isTTY && job.error?.message
+    io.stdout.isTTY && job.error?.message && currentPartError(job) === undefined
       ? `${out.redact(oneLineError(job.error.message))} (${out.redact(job.error.name)})`
       : formatError(out, job) ?? "";
   const errorColumn = { title: "ERROR", cell };
@@ -274,7 +277,9 @@ async function requireJob(
     signal: session.io.signal,
   });
   if (job !== undefined) return job;
-  throw new UsageError(withCompanionHint(session, `Cannot ${verb} job '${id}': ${NO_RECORD}`));
+  const outboxHint = outbox ? "" : `. ${MAY_BE_IN_OUTBOX} in the config`;
+  const message = `Cannot ${verb} job '${id}': ${NO_RECORD}${outboxHint}`;
+  throw new UsageError(withCompanionHint(session, message));
 }
 
 function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
@@ -301,7 +306,7 @@ function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
     Progress: progressOf(job),
     Parts: partCounts(job),
     "Part of": job.parentId,
-    Error: hasOutdatedPartError(job) ? PARTS_WERE_RETRIED : formatError(out, job),
+    Error: formatError(out, job),
     Cause: job.cause && out.redact(oneLineError(job.cause)),
   });
   for (const [name, value] of fields) {
@@ -349,7 +354,7 @@ function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
     out.note(`To see a dead letter: ${programName} dlq show ${dlq} --where ${shellFilter(where)}`);
   }
   if (wasDropped(job)) out.note("To run the job, publish it again. A drop leaves no dead letter.");
-  else if (state === "failed") {
+  else if (state === "failed" && canRetry(job)) {
     const what = job.failedAncestorId ? "it with the failed job that it is part of" : "the job";
     out.note(`To retry ${what}: ${retryLine(programName, job)}`);
   }

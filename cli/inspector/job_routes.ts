@@ -16,7 +16,7 @@ import {
 import type { Context, Hono } from "hono";
 import { HTTPException } from "hono/http-exception";
 import { withCompanionHint } from "../text/companion_hint.ts";
-import { isUnfinished, JOB_STATES, NO_RECORD } from "../text/job_words.ts";
+import { isUnfinished, JOB_STATES, MAY_BE_IN_OUTBOX, NO_RECORD } from "../text/job_words.ts";
 import { readForm } from "./form.ts";
 import { findJobForPage } from "./job_lookup.ts";
 import { beforeChange, duringChange } from "./outage.ts";
@@ -149,6 +149,12 @@ async function requireJob(
   if (!id) throw new HTTPException(400, { message: "Cannot find a job: no id was given." });
   const job = await findJobForPage(site, id, c.req.raw.signal, readsLargeParts);
   if (job !== undefined) return job;
-  const message = withCompanionHint(site, `Cannot find the job '${id}': ${NO_RECORD}.`);
+  const outboxHint = site.options.outbox
+    ? ""
+    : ` ${MAY_BE_IN_OUTBOX} in the inspector's options, or in the config of 'bq serve'.`;
+  const message = withCompanionHint(
+    site,
+    `Cannot find the job '${id}': ${NO_RECORD}.${outboxHint}`,
+  );
   throw new HTTPException(404, { message });
 }

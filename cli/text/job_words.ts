@@ -74,6 +74,10 @@ export const NO_RECORD: string =
   "it has no record in these queues. If the job has finished, its record may have expired (after " +
   "an hour by default, or seven days if it failed; see the Jobs options keepMs and keepFailedMs)";
 
+/** Follows `NO_RECORD` if there was no outbox to search. The caller says where to set one. */
+export const MAY_BE_IN_OUTBOX: string =
+  "If you publish through an outbox, the job may still be waiting there. To search it, set 'outbox'";
+
 /** Describes a job that has `outboxRow`. */
 export const IN_OUTBOX: string =
   "The job is committed, and waits in the outbox until a relay starts it. If this " +
@@ -90,21 +94,71 @@ export function wasDropped({ state, error }: FoundJob): boolean {
   return state === "failed" && error?.message === "An operator has dropped its message";
 }
 
-/** Replaces the error of a job for which `hasOutdatedPartError` is true. */
-export const PARTS_WERE_RETRIED =
-  "Its failed parts have since been retried. This job itself needs a retry.";
-
-/** Returns true if a parent failed because of a part, and no part is failed any more. */
-export function hasOutdatedPartError({ id, state, parts, error }: FoundJob): boolean {
-  if (state !== "failed" || parts?.failed !== 0 || error === undefined) return false;
-  // The record has no code for this error, so match the text from `features/jobs/part_check.ts`.
-  return error.message.startsWith(`Cannot run job '${id}': its part `) &&
-    error.message.includes("' has failed") && error.message.includes(". Retry the job");
+/**
+ * Returns the error of a parent that failed because a part was not done, and otherwise "". The
+ * record has no code for this error, so this matches the text from `features/jobs/part_check.ts`.
+ */
+function storedPartError({ id, state, error }: FoundJob): string {
+  const message = state === "failed" ? error?.message ?? "" : "";
+  return message.startsWith(`Cannot run job '${id}': its part `) ? message : "";
 }
 
-/** Returns true if a retry has something to run: the job itself, or its failed parts. */
+/** Returns true if a parent failed because one of its parts had failed. */
+function failedWithPart(job: FoundJob): boolean {
+  return storedPartError(job).includes("' has failed");
+}
+
+/** Returns true if a parent had a part that no retry could run, at the time when it failed. */
+function failedWithLostPart(job: FoundJob): boolean {
+  return storedPartError(job).endsWith(". Publish the job again");
+}
+
+/** Returns a failed part that was dropped, or that would fail again for a lost part of its own. */
+function findLostPart({ failedParts = [] }: JobDetails): JobDetails | undefined {
+  return failedParts.find((part) => {
+    // An import can restore a dropped part, which then no longer counts as failed.
+    const isRestored = failedWithPart(part) && part.parts?.failed === 0;
+    return wasDropped(part) || (failedWithLostPart(part) && !isRestored);
+  });
+}
+
+/**
+ * Explains why a parent is failed, from the present state of its parts. It replaces the stored
+ * error, whose part, count and advice are outdated once a part is retried or dropped. Returns
+ * undefined for a job that did not fail because of a part.
+ */
+export function currentPartError(job: JobDetails): string | undefined {
+  const failedCount = job.parts?.failed;
+  if (!failedWithPart(job) || failedCount === undefined) return undefined;
+  const lostPart = findLostPart(job);
+  const part = lostPart ?? job.failedParts?.[0];
+  const reason = lostPart && wasDropped(lostPart)
+    ? `Its part '${lostPart.id}' was dropped.`
+    : describeFailedParts(failedCount, part?.id);
+  if (lostPart || job.cancelledPartCount) return `${reason} Publish the job again.`;
+  // A list does not read the parts, so it cannot tell whether a retry would run all of them.
+  if (job.failedParts === undefined && (failedCount > 0 || failedWithLostPart(job))) return reason;
+  return failedCount === 0
+    ? `${reason} This job itself needs a retry.`
+    : `${reason} Retry the job, which also retries its failed parts.`;
+}
+
+function describeFailedParts(count: number, exampleId: string | undefined): string {
+  if (count === 0) return "Its failed parts have since been retried.";
+  if (count === 1) {
+    return `${
+      exampleId === undefined ? "One of its parts" : `Its part '${exampleId}'`
+    } has failed.`;
+  }
+  const example = exampleId === undefined ? "" : `, such as '${exampleId}'`;
+  return `${number(count)} of its parts have failed${example}.`;
+}
+
+/** Returns true if a retry can help: it runs the job itself, or its failed parts. */
 export function canRetry(job: JobDetails): boolean {
-  if (job.state === "failed") return !wasDropped(job);
+  if (job.state === "failed") {
+    return !wasDropped(job) && !(failedWithPart(job) && findLostPart(job));
+  }
   const { state, failedParts = [], otherParts = [] } = job;
   if (state === "cancelled") return false;
   const hasRetriablePart = failedParts.some((part) => !wasDropped(part));

@@ -12,12 +12,14 @@ import { NonRetriableError } from "../../core/errors.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { DUE_MEMBER } from "../companion/timers/timer.ts";
 import { DEFAULT_DEADLINE_MS, endedFlagsOf, type Part } from "./groups.ts";
-import { type Group, isFinal } from "./record_format.ts";
+import { type Group, isFinal, wasDropped } from "./record_format.ts";
 import { partsRunningError } from "./redrive_wait.ts";
 import { seedIn } from "./split_messages.ts";
 
 /** A parent counts as sent early only by more than this, because the workers' clocks may differ. */
 const EARLY_MARGIN_MS = 600_000;
+
+const PUBLISH_CURE = "Publish the job again";
 
 const PARTS_GONE_REASON =
   "the records of its parts have expired or are in another companion, or another job has its id";
@@ -47,9 +49,9 @@ export function assertPartsAreDone(
   const { id, record } = obstacles[0]!;
   const reason = `its part '${id}' ${describeObstacle(record?.state)}`;
   const others = obstacles.length > 1 ? `, and ${obstacles.length - 1} more are not done` : "";
-  const cure = obstacles.every(({ record }) => record && record.state !== "cancelled")
-    ? "Retry the job, which also retries its failed parts"
-    : "Publish the job again";
+  const cure = obstacles.some(isLost)
+    ? PUBLISH_CURE
+    : "Retry the job, which also retries its failed parts";
   throw new NonRetriableError(`Cannot run job '${ctx.messageId}': ${reason}${others}. ${cure}`);
 }
 
@@ -71,6 +73,16 @@ export function partsUnreadableError(id: string): NonRetriableError {
   return new NonRetriableError(
     `Cannot read the parts of job '${id}': ${PARTS_GONE_REASON}. Publish the job again`,
   );
+}
+
+/**
+ * Returns true if no retry can complete a part: it has expired, was cancelled or dropped, or is a
+ * parent that has failed because of such a part.
+ */
+function isLost({ id, record }: Part): boolean {
+  if (record === undefined || record.state === "cancelled" || wasDropped(record)) return true;
+  const message = record.state === "failed" ? record.error?.message ?? "" : "";
+  return message.startsWith(`Cannot run job '${id}': its part `) && message.endsWith(PUBLISH_CURE);
 }
 
 function describeObstacle(state: string | undefined): string {

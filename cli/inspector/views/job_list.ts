@@ -109,9 +109,18 @@ export function jobSearchPage(
     ${renderJobTable(site, title, jobs, state === "failed" ? retryAllButton(site, urn) : undefined)}
     ${mayLackOld && html`<p class="quiet">${MAY_MISS_OLD_JOBS}</p>`}
     ${next && pager}
+    ${state === "waiting" && outboxNote(site)}
     ${state === "failed" && html`<p class="quiet">${FAILURES_EXPIRE} of each queue.</p>`}
   `;
   return jobsLayout(site, content, query);
+}
+
+/** A job in the outbox has no record yet, so only a lookup by its id can find it. */
+function outboxNote({ options }: Site): Html {
+  const advice = options.outbox
+    ? "To find such a job, search for its id."
+    : "To find such a job by its id, set the inspector's option 'outbox'.";
+  return html`<p class="quiet">This list leaves out jobs that still wait in an outbox. ${advice}</p>`;
 }
 
 export function jobsWithoutCompanion(site: Site): Html {

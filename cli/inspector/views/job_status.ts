@@ -10,13 +10,12 @@ import { html } from "hono/html";
 import {
   cancelEffect,
   canRetry,
+  currentPartError,
   filterOf,
-  hasOutdatedPartError,
   IN_OUTBOX,
   isUnfinished,
   otherPartsLabel,
   partCounts,
-  PARTS_WERE_RETRIED,
   progressOf,
   retryLine,
   wasDropped,
@@ -186,7 +185,8 @@ export function cancelPage(site: Site, job: JobDetails): Html {
 /** Renders a job's last error and its causes, if it has an error. */
 export function jobError(job: JobDetails): Html | undefined {
   const { error, cause } = job;
-  if (hasOutdatedPartError(job)) return failure(PARTS_WERE_RETRIED, []);
+  const partError = currentPartError(job);
+  if (partError !== undefined) return failure(partError, []);
   return error && failure(`${error.name}: ${error.message}`, cause ? [cause] : []);
 }
 

@@ -1,14 +1,17 @@
 /**
- * Tests how the inspector gets its outbox.
+ * Tests how the inspector gets its outbox, and what it says about jobs that may wait there.
  *
  * @module
  * @level short
  */
 
 import { inspector } from "@bq/cli/inspector";
+import { memory } from "@bq/core";
+import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
+import { InMemoryOutboxStore } from "@bq/core/outbox";
 import assert from "node:assert/strict";
 import { folderWith, programOn, Running } from "../command.ts";
-import { test, Visit } from "./site.ts";
+import { test, visibleText, Visit } from "./site.ts";
 
 const REPORT = "urn:shop:reports:build";
 
@@ -49,4 +52,26 @@ test("the option 'outbox' must be an outbox store", () => {
   const { bq } = new Visit();
   const options = { authorize: () => true, outbox: {} as never };
   assert.throws(() => inspector(bq, options), /an outbox store/);
+});
+
+function visitWith(outbox: InMemoryOutboxStore | undefined): Visit {
+  const companion = defineCompanion(new MemoryCompanionStore());
+  return new Visit({ outbox }, memory(), { companion });
+}
+
+test("the Waiting tab says that it leaves out the outbox, and how to find a job there", async () => {
+  const path = "/jobs?state=waiting";
+  const withOutbox = visibleText(await visitWith(new InMemoryOutboxStore()).get(path));
+  assert.match(withOutbox, /leaves out jobs that still wait in an outbox\. .* search for its id/);
+  const withoutOutbox = visibleText(await visitWith(undefined).get(path));
+  assert.match(withoutOutbox, /leaves out jobs that still wait in an outbox\. .* option 'outbox'/);
+});
+
+test("an unknown job id suggests the outbox only if none was searched", async () => {
+  const path = "/jobs?id=report";
+  const withoutOutbox = visibleText(await visitWith(undefined).get(path));
+  assert.match(withoutOutbox, /may have expired .* outbox, the job may still be waiting there/);
+  const withOutbox = visibleText(await visitWith(new InMemoryOutboxStore()).get(path));
+  assert.match(withOutbox, /may have expired/);
+  assert.doesNotMatch(withOutbox, /outbox/);
 });

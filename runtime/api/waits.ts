@@ -90,7 +90,7 @@ export interface Waits {
   readonly fullCap?: number;
   /** The rate limits that have been reached. */
   readonly rateLimits?: readonly ReachedLimit[];
-  /** The queue's share, while it waits for a limit that the weights of `priority` divide. */
+  /** The queue's share, while it waits for a rate limit or a cap that the weights divide. */
   readonly share?: QueueShare;
   /** The queues before this one in a strict `priority`, while this one gets no handler slot. */
   readonly behind?: readonly string[];

@@ -33,10 +33,9 @@ export function describeWaits(
   const listedInLine = keys.reduce((sum, { inLine = 0 }) => sum + inLine, 0);
   const allInLine = lineCounts.values().reduce((sum, count) => sum + count, 0);
   const rateLimits = reachedLimits(situation);
-  const share = rateLimits.some(({ hasKey }) => !hasKey) && shareOf(situation);
+  const fullCap = waitsForFullCap(situation) && env.flow.shared?.max;
+  const share = (fullCap || rateLimits.some(({ hasKey }) => !hasKey)) && shareOf(situation);
   const behind = queuesAhead(situation);
-  const fullCap = backlog.permits?.isTotalFull && backlog.permits.counts.waiting > 0 &&
-    env.flow.shared?.max;
   const waits = {
     ...(keys.length > 0 && { keys }),
     ...(listedInLine > 0 && { othersInLine: allInLine - listedInLine }),
@@ -94,6 +93,13 @@ function keyLoads({ env: { flow }, manager }: Situation, lineCounts: LineCounts)
  */
 function mayExplainWait({ running, waiting, inLine = 0, cap, isShared }: KeyLoad): boolean {
   return waiting + inLine > 0 || (isShared ? running > 0 : cap > 1 && running >= cap);
+}
+
+function waitsForFullCap({ env, manager: { backlog: { permits } }, seat }: Situation): boolean {
+  if (!permits?.isTotalFull) return false;
+  // A queue with a weight may receive nothing until its turn, so that no message awaits a permit.
+  const awaitsTurn = env.flow.weights !== undefined && seat?.stallReason === "priority";
+  return permits.counts.waiting > 0 || awaitsTurn;
 }
 
 function reachedLimits(situation: Situation): ReachedLimit[] {

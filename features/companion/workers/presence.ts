@@ -18,6 +18,7 @@ import type { CompanionHost, CompanionWorker } from "../../../runtime/delivery/c
 import type { LineCounts, Waits } from "../../../runtime/api/waits.ts";
 import { hashOf } from "../store/hash.ts";
 import type { Names } from "../store/names.ts";
+import { RecentLimits } from "./recent_limits.ts";
 import type { RecentRuns } from "./recent_runs.ts";
 import { KEPT_MS, type WorkerReport } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
@@ -38,6 +39,7 @@ type QueueMinuteCount = WorkerReport["counts"][number];
 interface WorkerEntry {
   readonly fullName: string;
   readonly runs: RecentRuns;
+  readonly limits: RecentLimits;
   /** Only a fair worker whose keys have a cap has one. */
   readonly lineCounter: { poll(): LineCounts | undefined } | undefined;
   handled: number;
@@ -81,6 +83,7 @@ export class Presence {
     this.#workers.set(worker, {
       fullName: this.#names.of(worker.options.queue),
       runs,
+      limits: new RecentLimits(),
       lineCounter,
       handled: 0,
       failed: 0,
@@ -205,7 +208,7 @@ export class Presence {
     if (rateLimits.length > 0 && worker.isLimited()) entry.limitedAtMs = clock.elapsed();
     // `"retryAfter"` is the pause that follows an HTTP 429.
     const pauseLeftMs = paused === "retryAfter" && worker.pauseLeftMs?.();
-    const waits = worker.waits(entry.lineCounter?.poll());
+    const waits = entry.limits.update(worker.waits(entry.lineCounter?.poll()), clock.elapsed());
     const group = transport.forCompanion?.copyFor?.(queue);
     const allRunning = [...worker.deliveries()].filter(({ isAtWork }) => isAtWork);
     const longestRunning = allRunning.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(

@@ -78,6 +78,7 @@ const KEY_CAP_CURE = "Raise 'concurrency.perKey' if you can, or wait.";
 const PRIORITY_CURE =
   "Add workers, raise their concurrency, or wait. To give this queue a share, use weights in " +
   "'priority'.";
+const WEIGHT_CURE = "To give this queue a larger share, raise its weight in 'priority'.";
 
 /** The stalls that a configured limit causes, each with its cure. */
 const LIMIT_CURES: Readonly<Partial<Record<StallReason, string>>> = {
@@ -197,10 +198,14 @@ export function detectStall({ work, nowMs }: Facts): QueueStatus | undefined {
   const culprits = unplannedStalls.length > 0 ? unplannedStalls : stalledWorkers;
   const { reason, sinceMs } = culprits[0]!.stalled!;
   const share = `${culprits.length} of ${pluralize(work!.workers.length, "worker")}`;
-  const details = `for ${formatAge(nowMs - sinceMs)} in ${share} (${formatNames(culprits)}): ${
-    STALL_TEXTS[reason]
-  }.`;
-  const cure = LIMIT_CURES[reason] ??
+  const shareCure = LIMIT_CURES[reason] && cureOfShare(work!.workers);
+  const cause = shareCure && reason === "priority"
+    ? "other queues are using their share of a limit"
+    : STALL_TEXTS[reason];
+  const details = `for ${formatAge(nowMs - sinceMs)} in ${share} (${
+    formatNames(culprits)
+  }): ${cause}.`;
+  const cure = shareCure ?? LIMIT_CURES[reason] ??
     (reason === "retriesWaiting" ? RETRIES_WAITING_CURE : STALL_CURE);
   return {
     ...createStatus("stalled", `Stalled ${details}`, cure),
@@ -380,6 +385,8 @@ export function detectBacklog(
 /** Returns the cure if a configured limit or order holds back the workers. */
 function cureOfReachedLimit(live: readonly FoundWorker[]): string | undefined {
   if (live.length === 0) return undefined;
+  const shareCure = cureOfShare(live);
+  if (shareCure) return shareCure;
   if (live.every(({ recent }) => recent.isLimited)) return RATE_LIMIT_CURE;
   if (live.every(({ stalled, waits }) => stalled?.reason === "priority" || waits?.behind)) {
     return PRIORITY_CURE;
@@ -392,6 +399,16 @@ function cureOfReachedLimit(live: readonly FoundWorker[]): string | undefined {
   return live.every(({ shared }) => shared) && live.some(lacksOnlyPermits)
     ? SHARED_CAP_CURE
     : undefined;
+}
+
+/** Returns the cure if the queue waits for its share of a limit that weights divide. */
+function cureOfShare(live: readonly FoundWorker[]): string | undefined {
+  const reports = live.flatMap(({ waits }) => waits?.share ? waits : []);
+  const limits = reports.flatMap(({ rateLimits = [] }) => rateLimits);
+  // One report is enough for a shared limit, because it holds back every worker.
+  const bindsAll = reports.length === live.length || limits.some(({ isShared }) => isShared);
+  if (limits.length > 0 && bindsAll) return `${RATE_LIMIT_CURE} ${WEIGHT_CURE}`;
+  return reports.some(({ fullCap }) => fullCap) ? `${SHARED_CAP_CURE} ${WEIGHT_CURE}` : undefined;
 }
 
 /**

@@ -16,6 +16,8 @@ export interface KeyLoad {
   readonly running: number;
   /** The number of messages that have been received, and have not started. */
   readonly waiting: number;
+  /** True if the key may have far more than `waiting`. Only a sum over the workers has it. */
+  readonly isLowerBound?: boolean;
   /** The key's count in `LineCounts`, if that is above its cap. */
   readonly inLine?: number;
   /** The key's cap. */

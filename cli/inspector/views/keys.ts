@@ -35,6 +35,7 @@ function displayKey(key: string): string {
 }
 
 function keyRow(load: BusyKey): Html {
+  const waiting = `${load.isLowerBound ? "≥ " : ""}${formatCount(load.waiting)}`;
   return html`
     <tr>
       <th scope="row">
@@ -43,7 +44,7 @@ function keyRow(load: BusyKey): Html {
       </th>
       <td data-label="Cap">${capText(load)}</td>
       <td class="number" data-label="Running">${formatCount(load.running)}</td>
-      <td class="number" data-label="Waiting">${formatCount(load.waiting)}</td>
+      <td class="number" data-label="Waiting">${waiting}</td>
     </tr>
   `;
 }

@@ -19,6 +19,7 @@ import {
 } from "../../companion/mod.ts";
 import { type Reports, reportsOf } from "../../companion/workers/reports.ts";
 import { requireClient } from "../model/client_of.ts";
+import { keysOfCappedBacklog } from "./capped_backlog.ts";
 import { queueList } from "./queues.ts";
 import type { StatsOptions } from "./stats.ts";
 import { untilAborted } from "./timers.ts";
@@ -85,6 +86,8 @@ export interface WorkersOptions extends Omit<StatsOptions, "queues"> {
 
 const MINUTE_MS = 60_000;
 const MAX_LISTED_KEYS = 5;
+/** The workers' counts are a few seconds old, so a line may exceed a complete count by this factor. */
+const MAX_LINE_GROWTH = 1.1;
 
 /**
  * Lists the workers of each queue. It queries only the companion, so workers without a companion
@@ -120,38 +123,68 @@ export async function readWorkforce(
   const pauseOfAll = pauses.find(({ queue }) => queue === null) ?? null;
   // Key by canonical name, so that two spellings of the same queue produce one entry.
   const byFullName = new Map(queueNames.map((queue) => [admin.fullNameOf(queue), queue]));
-  const entries = [...byFullName].map(async ([fullName, queue]): Promise<QueueWork> => ({
-    queue,
-    pause:
-      pauses.find((pause) => pause.queue !== null && admin.fullNameOf(pause.queue) === fullName) ??
+  const entries = [...byFullName].map(async ([fullName, queue]): Promise<QueueWork> => {
+    const workers = liveByQueue.get(fullName) ?? [];
+    return {
+      queue,
+      pause: pauses.find((pause) =>
+        pause.queue !== null && admin.fullNameOf(pause.queue) === fullName
+      ) ??
         pauseOfAll,
-    workers: liveByQueue.get(fullName) ?? [],
-    ...keysOf(liveByQueue.get(fullName) ?? []),
-    ...(silentByQueue.has(fullName) && { silent: silentByQueue.get(fullName)! }),
-    minutes: lastMinutes === 0 ? [] : await admin.minutes(queue, lastMinutes),
-  }));
+      workers,
+      ...keysOf(workers, await isLineCut(bq, queue, workers)),
+      ...(silentByQueue.has(fullName) && { silent: silentByQueue.get(fullName)! }),
+      minutes: lastMinutes === 0 ? [] : await admin.minutes(queue, lastMinutes),
+    };
+  });
   return { pauseOfAll, queues: await Promise.all(entries) };
 }
 
 /** Returns the few keys that an operator should see. An empty list is left out. */
-export function keysOf(live: readonly FoundWorker[]): Pick<QueueWork, "keys" | "limitedKeys"> {
-  const keys = busiestKeys(live);
+export function keysOf(
+  live: readonly FoundWorker[],
+  isLineCut: boolean,
+): Pick<QueueWork, "keys" | "limitedKeys"> {
+  const keys = busiestKeys(live, isLineCut);
   const limits = live.flatMap(({ waits }) => waits?.rateLimits ?? []);
   const refusedKeys = new Set(limits.flatMap(({ key }) => key ?? []));
   const limitedKeys = [...refusedKeys].slice(0, MAX_LISTED_KEYS);
   return { ...(keys.length > 0 && { keys }), ...(limitedKeys.length > 0 && { limitedKeys }) };
 }
 
-/** Adds up the keys that the workers report, and returns those with the most messages. */
-export function busiestKeys(live: readonly FoundWorker[]): KeyLoad[] {
+/** Returns true if a fair queue's backlog, its _line_, is longer than the workers have counted. */
+async function isLineCut(
+  bq: BabelQueue,
+  queue: string,
+  live: readonly FoundWorker[],
+): Promise<boolean> {
+  const counts = live.flatMap(({ waits: { keys = [], othersInLine } = { held: 0 } }) =>
+    othersInLine === undefined
+      ? []
+      : keys.reduce((sum, { inLine = 0 }) => sum + inLine, othersInLine)
+  );
+  if (counts.length === 0) return false;
+  const { line } = await (await linkOf(bq)).counts.cheapCountOf(queue);
+  return line > MAX_LINE_GROWTH * Math.max(...counts);
+}
+
+/**
+ * Adds up the keys that the workers report, and returns those with the most messages.
+ *
+ * @param isLineCut True if the workers have counted only the head of a fair queue's backlog.
+ */
+export function busiestKeys(live: readonly FoundWorker[], isLineCut: boolean = false): KeyLoad[] {
+  // Such a key is often below its cap for a moment, between one handler and the next.
+  const backlogKeys = new Set(keysOfCappedBacklog(live).map(({ key }) => key));
   const loads = live.flatMap(({ waits }) => waits?.keys ?? []);
   return [...Map.groupBy(loads, ({ key }) => key).values()]
-    .map(totalLoadOf)
+    .map((loads) => totalLoadOf(loads, isLineCut))
+    .map((load) => backlogKeys.has(load.key) ? { ...load, isAtCap: true } : load)
     .sort((a, b) => b.waiting - a.waiting || b.running - a.running)
     .slice(0, MAX_LISTED_KEYS);
 }
 
-function totalLoadOf(loads: readonly KeyLoad[]): KeyLoad {
+function totalLoadOf(loads: readonly KeyLoad[], isLineCut: boolean): KeyLoad {
   const { inLine: _, ...total } = loads.reduce((sum, load) => ({
     // If the key is at its cap in any worker, that worker's report supplies the other fields.
     ...(sum.isAtCap ? sum : load),
@@ -160,10 +193,14 @@ function totalLoadOf(loads: readonly KeyLoad[]): KeyLoad {
   }));
   // All workers count the same line. While it drains, the lowest count is the most recent.
   const lineCounts = loads.flatMap(({ inLine }) => inLine ?? []);
-  const waiting = total.waiting + (lineCounts.length > 0 ? Math.min(...lineCounts) : 0);
+  const inLine = lineCounts.length > 0 ? Math.min(...lineCounts) : 0;
+  // A bound leaves out the messages in the workers, which would make it look like a moving count.
+  const count = isLineCut && inLine > 0
+    ? { waiting: inLine, isLowerBound: true }
+    : { waiting: total.waiting + inLine };
   // The workers together may fill a shared cap, although none of them reports it as full.
   const fillsSharedCap = total.isShared && total.running >= total.cap;
-  return { ...total, waiting, isAtCap: total.isAtCap || fillsSharedCap };
+  return { ...total, ...count, isAtCap: total.isAtCap || fillsSharedCap };
 }
 
 /** Flattens worker reports into one entry per process and queue. */

@@ -7,10 +7,10 @@
  */
 
 import type { StallReason } from "../../../runtime/api/events.ts";
-import type { KeyLoad } from "../../../runtime/api/waits.ts";
 import type { LateSchedule } from "../../../runtime/delivery/companion_link.ts";
 import type { Pause } from "../../companion/mod.ts";
 import type { QueueState, QueueStatus } from "../model/queue_status.ts";
+import { keysOfCappedBacklog, MIN_BACKLOG_SIZE, slotsOf } from "../reading/capped_backlog.ts";
 import type { TimedQueueStats } from "../reading/timers.ts";
 import type { FoundWorker, QueueWork } from "../reading/workers.ts";
 import {
@@ -52,8 +52,6 @@ export interface Facts {
 const BACKLOG_AGE_MS = 900_000;
 /** Replaces `BACKLOG_AGE_MS` if the workers cannot start all ready messages right away. */
 const BUSY_BACKLOG_AGE_MS = 60_000;
-/** A backlog below this size, or below the number of handler slots, may be only retries now due. */
-const MIN_BACKLOG_SIZE = 10;
 /** A queue is failing if it reaches both minimums. With no successes, half the count suffices. */
 const MIN_FAILURE_RATE = 0.25;
 const MIN_FAILURES = 10;
@@ -411,31 +409,6 @@ function cureOfShare(live: readonly FoundWorker[]): string | undefined {
   return reports.some(({ fullCap }) => fullCap) ? `${SHARED_CAP_CURE} ${WEIGHT_CURE}` : undefined;
 }
 
-/**
- * Returns the keys that make up a fair queue's backlog, if it waits for their caps and not for
- * workers: the caps cannot fill the handler slots, and only a few messages of other keys wait.
- */
-export function keysOfCappedBacklog(live: readonly FoundWorker[]): KeyLoad[] {
-  // The workers count the same backlog at different times. A lack of workers shows in every count,
-  // and a burst only in some, so use the count with the fewest messages of other keys.
-  const [report] = live.flatMap(({ waits }) => waits?.othersInLine === undefined ? [] : waits)
-    .sort((a, b) => a.othersInLine! - b.othersInLine!);
-  const { keys = [], othersInLine = 0 } = report ?? {};
-  const cappedKeys = keys.filter(({ inLine }) => inLine !== undefined);
-  const cappedCount = cappedKeys.reduce((sum, { inLine }) => sum + inLine!, 0);
-  const usableSlots = cappedKeys.reduce(
-    (sum, { cap, isShared }) => sum + cap * (isShared ? 1 : live.length),
-    0,
-  );
-  const slots = slotsOf(live);
-  const areOthersFew = othersInLine < Math.min(cappedCount, Math.max(MIN_BACKLOG_SIZE, slots));
-  // If the whole queue runs less than one key may, it waits for something else, such as a rate
-  // limit or the slots that another queue uses. A single key is often below its cap for a moment.
-  const running = live.reduce((sum, { runningCount }) => sum + runningCount, 0);
-  const mayReachCap = cappedKeys.some(({ cap, isAtCap }) => isAtCap || running >= cap);
-  return mayReachCap && usableSlots < slots && areOthersFew ? cappedKeys : [];
-}
-
 export function detectLateSchedule({ late }: Facts, state: QueueState): QueueStatus | undefined {
   if (!late?.length) return undefined;
   const subject = late.length === 1
@@ -492,10 +465,6 @@ export function fallbackStatus(facts: Facts): QueueStatus {
     return { state, label: "nothing ready", reason };
   }
   return createStatus(state, live.length > 0 ? workerText : `No message is waiting. ${workerText}`);
-}
-
-function slotsOf(workers: readonly FoundWorker[]): number {
-  return workers.reduce((sum, { concurrency }) => sum + concurrency, 0);
 }
 
 export function formatNames(items: readonly Pick<FoundWorker, "name">[]): string {

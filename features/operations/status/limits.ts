@@ -7,8 +7,9 @@
 
 import type { ReachedLimit } from "../../../runtime/api/waits.ts";
 import type { QueueState, QueueStatus } from "../model/queue_status.ts";
+import { keysOfCappedBacklog } from "../reading/capped_backlog.ts";
 import { busiestKeys, type FoundWorker } from "../reading/workers.ts";
-import { type Facts, formatNames, keysOfCappedBacklog, pluralize } from "./detectors.ts";
+import { type Facts, formatNames, pluralize } from "./detectors.ts";
 
 const PERIODS = [
   ["day", 86_400_000],

@@ -180,7 +180,7 @@ function withStatus(facts: Facts): QueueWithStatus {
     further,
     ...(work && { perMinute: ratesPerMinute(work.minutes, nowMs) }),
     ...(urns.length > 0 && { urns }),
-    ...keysOf(work?.workers ?? []),
+    ...keysOf(work?.workers ?? [], work?.keys?.some(({ isLowerBound }) => isLowerBound) ?? false),
   };
 }
 

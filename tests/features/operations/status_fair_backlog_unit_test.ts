@@ -11,9 +11,10 @@
 
 import { BabelQueue, memory, MemoryStore, type RunOptions } from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
-import { type QueueWithStatus, statuses } from "@bq/core/operations";
+import { type QueueWithStatus, statuses, workers } from "@bq/core/operations";
 import { fakeClock } from "@bq/core/testing";
 import assert from "node:assert/strict";
+import { keyList } from "../../../cli/inspector/views/keys.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const URN = "urn:shop:report:build";
@@ -88,7 +89,8 @@ test("one customer's backlog stays limited and counted while other customers arr
     assert.match(status.reason, /^One key is at its cap of 2 handlers across all workers/);
     assert.equal(keys![0]!.key, "big");
     // The margin allows for the running messages, the small customers and the age of the count.
-    const { waiting } = keys![0]!;
+    const { waiting, isAtCap, isLowerBound } = keys![0]!;
+    assert.deepEqual({ isAtCap, isLowerBound }, { isAtCap: true, isLowerBound: undefined });
     assert.ok(Math.abs(ready + inFlight - waiting) < 25, `${waiting} of ${ready + inFlight}`);
   }
 });
@@ -186,3 +188,47 @@ for (
     assert.equal(fleet.store.headReads, 0);
   });
 }
+
+test("a key with more messages than the workers count is shown with a steady lower bound", async () => {
+  await using fleet = new Fleet();
+  await fleet.publish(1_200, () => "big");
+  fleet.start(SHARED_CAP);
+  await fleet.readAfter(30);
+
+  for (let look = 0; look < 10; look++) {
+    const row = await fleet.readAfter(3);
+    const [work] = (await workers(fleet.tool, { queues: ["default"] })).queues;
+    // A worker counts the first 500 entries.
+    for (const source of [row, work!]) assert.match(`${await keyList(source)}`, />≥ 500</);
+  }
+});
+
+test("a key that the status calls capped is listed so, even between two of its handlers", async () => {
+  await using fleet = new Fleet();
+  await fleet.publish(300, () => "big");
+  fleet.start(SHARED_CAP);
+  await fleet.readAfter(30);
+
+  // Store the reports as they are when none of the key's messages is running or awaits a permit.
+  const nowMs = fleet.clock.now();
+  for (const text of await fleet.store.workers(nowMs)) {
+    const row = JSON.stringify(
+      JSON.parse(text),
+      (name, value) => name === "keys" ? [{ ...value[0], running: 0, isAtCap: false }] : value,
+    );
+    await fleet.store.report({
+      id: JSON.parse(row).id,
+      row,
+      nowMs,
+      untilMs: nowMs + 10 * SECOND,
+      counts: [],
+    });
+  }
+  const { status, keys } = await fleet.readAfter(0);
+
+  assert.match(status.reason, /^One key is at its cap of 2 handlers/);
+  assert.deepEqual(keys!.map(({ key, isAtCap }) => ({ key, isAtCap })), [{
+    key: "big",
+    isAtCap: true,
+  }]);
+});

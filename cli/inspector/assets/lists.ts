@@ -31,9 +31,9 @@ export const LISTS: string = `
   stroke-linejoin: round;
   vector-effect: non-scaling-stroke;
 }
-.scaled { display: grid; grid-template-columns: auto minmax(0, 1fr); gap: 0 6px; color: var(--quiet); font-size: 0.6875rem; font-weight: 400; line-height: 1; letter-spacing: 0; white-space: nowrap; }
+.scaled { display: grid; grid-template-columns: auto minmax(min-content, 1fr); gap: 0 6px; color: var(--quiet); font-size: 0.6875rem; font-weight: 400; line-height: 1; letter-spacing: 0; white-space: nowrap; }
 .scaled .scale { display: flex; flex-direction: column; justify-content: space-between; text-align: right; }
-.scaled .ticks { display: flex; grid-column: 2; justify-content: space-between; margin-top: 2px; }
+.scaled .ticks { display: flex; grid-column: 2; justify-content: space-between; gap: 12px; margin-top: 2px; }
 .stale .chart { filter: grayscale(1); }
 
 .minutes { display: grid; grid-template-columns: auto minmax(0, 1fr); gap: 4px 8px; padding: 12px var(--pad); color: var(--quiet); font-size: 0.75rem; }

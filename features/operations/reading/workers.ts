@@ -143,7 +143,7 @@ export async function readWorkforce(
 /** Returns the few keys that an operator should see. An empty list is left out. */
 export function keysOf(
   live: readonly FoundWorker[],
-  isLineCut: boolean,
+  isLineCut: boolean = false,
 ): Pick<QueueWork, "keys" | "limitedKeys"> {
   const keys = busiestKeys(live, isLineCut);
   const limits = live.flatMap(({ waits }) => waits?.rateLimits ?? []);

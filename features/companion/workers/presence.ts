@@ -209,6 +209,7 @@ export class Presence {
     // `"retryAfter"` is the pause that follows an HTTP 429.
     const pauseLeftMs = paused === "retryAfter" && worker.pauseLeftMs?.();
     const waits = entry.limits.update(worker.waits(entry.lineCounter?.poll()), clock.elapsed());
+    const limitPeriodMs = entry.limits.longestPeriodMs(clock.elapsed());
     const group = transport.forCompanion?.copyFor?.(queue);
     const allRunning = [...worker.deliveries()].filter(({ isAtWork }) => isAtWork);
     const longestRunning = allRunning.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(
@@ -247,6 +248,7 @@ export class Presence {
         ...runs.report(allRunning, clock.elapsed(), clock.now()),
         ...(hasStallLimit && { hasStallLimit }),
         ...(clock.elapsed() - entry.limitedAtMs < MINUTE_MS && { isLimited: true }),
+        ...(limitPeriodMs && { limitPeriodMs }),
       },
     };
   }

@@ -110,6 +110,12 @@ export interface RecentWork {
    * @internal
    */
   readonly isLimited?: true;
+  /**
+   * The longest `perMs` of the rate limits without a key that were reached within the last minute.
+   *
+   * @internal
+   */
+  readonly limitPeriodMs?: number;
   /** At most 20 URNs: the latest failure first, then the busiest. */
   readonly urns: readonly UrnWork[];
   /** The URNs that the worker has recently requeued because they have no handler, if any. */

@@ -14,6 +14,7 @@ import { keysOfCappedBacklog, MIN_BACKLOG_SIZE, slotsOf } from "../reading/cappe
 import type { TimedQueueStats } from "../reading/timers.ts";
 import type { FoundWorker, QueueWork } from "../reading/workers.ts";
 import {
+  type Attempts,
   isOneMessageFailing,
   maxRunMs,
   mostFailingUrn,
@@ -31,6 +32,8 @@ export interface Facts {
    * in `dead` and in `crashed`, the workers are those that `ownGroupFilter` accepts.
    */
   readonly work: QueueWork | undefined;
+  /** Undefined if `work` is. */
+  readonly perMinute?: Attempts;
   /** The live workers of all consumer groups, whose attempts `work.minutes` adds up. */
   readonly allWorkers?: readonly FoundWorker[];
   /**

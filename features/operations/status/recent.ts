@@ -1,6 +1,6 @@
 /**
  * Derives the measures that `status.ts` needs from the recent reports of a queue's workers:
- * throughput, failures, and how long handlers are expected to run.
+ * attempts, failures, and how long handlers are expected to run.
  *
  * @module
  */
@@ -18,14 +18,6 @@ const MIN_ATTEMPTS_FOR_RATE = 40;
 
 /** How many handlers returned (`handled`) and how many threw (`failed`). */
 export type Attempts = Pick<MinuteCount, "handled" | "failed">;
-
-/** Returns the rates per minute over the current and the previous minute, to one decimal place. */
-export function ratesPerMinute(minutes: readonly MinuteCount[], nowMs: number): Attempts {
-  const spanMs = MINUTE_MS + nowMs % MINUTE_MS;
-  const { handled, failed } = sumRecentAttempts(minutes, nowMs, 0);
-  const toRate = (count: number): number => Math.round(10 * count * MINUTE_MS / spanMs) / 10;
-  return { handled: toRate(handled), failed: toRate(failed) };
-}
 
 /**
  * Sums the attempts of the current and the previous minute. On a quiet queue, it adds earlier

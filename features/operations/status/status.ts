@@ -33,7 +33,8 @@ import {
 import { detectKeyBacklog, detectLimit } from "./limits.ts";
 import type { QueueStatus } from "../model/queue_status.ts";
 import { ownGroupFilter } from "./own_group.ts";
-import { ratesPerMinute, RECENT_MINUTES } from "./recent.ts";
+import { ratesPerMinute } from "./rates.ts";
+import { RECENT_MINUTES } from "./recent.ts";
 import type { CountOptions } from "../reading/stats.ts";
 import {
   countWithTimers,
@@ -58,7 +59,8 @@ export interface QueueWithStatus extends TimedQueueStats, Pick<QueueWork, "keys"
   readonly further: readonly QueueStatus[];
   /**
    * How many handlers returned and threw per minute, averaged over the last one to two minutes.
-   * Requires a companion.
+   * Under a rate limit, the average covers whole periods and at least three minutes. Requires a
+   * companion.
    */
   readonly perMinute?: { readonly handled: number; readonly failed: number };
   /**
@@ -140,7 +142,9 @@ async function readFacts(
       worker.fullName === fullName && worker.runningCount > 0 && isOwn(worker)
     );
     const crashed = crashLoopOf(recentWorkersByQueue.get(fullName)?.filter(isOwn) ?? [], readAtMs);
-    return { counts, work, allWorkers, dead, crashed, overdueMs, late, nowMs };
+    const readMinutes = (lastMinutes: number) => admin.minutes(queue, lastMinutes);
+    const perMinute = await ratesPerMinute(allWorkers, work.minutes, readMinutes, nowMs);
+    return { counts, work, perMinute, allWorkers, dead, crashed, overdueMs, late, nowMs };
   }));
 }
 
@@ -151,7 +155,7 @@ async function readFacts(
  * limit that messages wait for comes last, unless it explains a planned stall.
  */
 function withStatus(facts: Facts): QueueWithStatus {
-  const { counts, work, nowMs } = facts;
+  const { counts, work, perMinute } = facts;
   const stall = explainStall(detectStall(facts), facts);
   // A hang outranks a planned stall (a rate limit or a shared cap), but not an unplanned one.
   const stallOrHang = stall && !stall.planned ? stall : detectHang(facts) ?? stall;
@@ -178,7 +182,7 @@ function withStatus(facts: Facts): QueueWithStatus {
     ...counts,
     status,
     further,
-    ...(work && { perMinute: ratesPerMinute(work.minutes, nowMs) }),
+    ...(perMinute && { perMinute }),
     ...(urns.length > 0 && { urns }),
     ...keysOf(work?.workers ?? [], work?.keys?.some(({ isLowerBound }) => isLowerBound) ?? false),
   };

@@ -155,10 +155,11 @@ export class Presence {
   }
 
   #applyPauses(): void {
-    const areAllPaused = this.#pausedQueues.has(this.#names.all);
-    for (const [worker, { fullName }] of this.#workers) {
-      worker.hold(areAllPaused || this.#pausedQueues.has(fullName));
-    }
+    for (const [worker, { fullName }] of this.#workers) worker.hold(this.#isPaused(fullName));
+  }
+
+  #isPaused(fullName: string): boolean {
+    return this.#pausedQueues.has(this.#names.all) || this.#pausedQueues.has(fullName);
   }
 
   /** Adds the work done since the last collection to the current minute's counts. */
@@ -235,6 +236,7 @@ export class Presence {
       ...(group !== undefined && { group }),
       state,
       ...(paused && { paused }),
+      ...(paused && this.#isPaused(fullName) && { isPausedByOperator: true }),
       ...(pauseLeftMs && { pausedUntilMs: Math.round(clock.now() + pauseLeftMs) }),
       ...(stalled && { stalled }),
       ...(shared && { shared }),

@@ -153,6 +153,12 @@ export interface WorkerQueue
   readonly group?: string;
   /** When the pause after a 429 response ends, in Unix milliseconds. Absent without that pause. */
   readonly pausedUntilMs?: number;
+  /**
+   * True if the worker is obeying an operator's pause, which may have ended since its report.
+   *
+   * @internal
+   */
+  readonly isPausedByOperator?: true;
   /** The number of handler slots. */
   readonly concurrency: number;
   /** The number of messages whose handler is running. */

@@ -130,11 +130,20 @@ export function detectPause({ work, nowMs }: Facts): QueueStatus | undefined {
   }
   const selfPause = work?.workers[0]?.paused;
   if (selfPause === undefined || !work!.workers.every((worker) => worker.paused)) return undefined;
+  if (isResuming(work)) {
+    const reason = "The pause has ended. The workers resume within a few seconds.";
+    return { ...createStatus("paused", reason), label: "resuming", planned: true };
+  }
   const reason = `Every worker has paused, because ${STALL_TEXTS[selfPause]}.`;
   const status = createStatus("paused", reason, "Check the workers' logs.");
   return work!.workers.every((worker) => worker.paused === "manual")
     ? { ...status, planned: true }
     : { ...status, ...earliestPauseEnd(work!.workers) };
+}
+
+/** Returns true if a worker has yet to report that it has noticed the end of an operator's pause. */
+function isResuming(work: QueueWork | undefined): boolean {
+  return work?.pause === null && work.workers.some(({ isPausedByOperator }) => isPausedByOperator);
 }
 
 /** Each worker pauses after its own HTTP 429, so work resumes when the earliest pause ends. */
@@ -367,7 +376,7 @@ export function detectBacklog(
     "fallingBehind",
     `${formatWaiting(ready)}, and the first is ${formatAge(ageMs)} old.`,
     isPaused
-      ? "End the pause when you can."
+      ? isResuming(work) ? "Wait for the workers to resume." : "End the pause when you can."
       : limitCure !== undefined
       ? limitCure
       : causes.length > 0

@@ -245,7 +245,7 @@ function throwUnknownSchedule(name: string): never {
  * If that plan has expired or started, it has no form any more, so this throws HTTP 400.
  */
 function refuseTarget(c: Context, site: Site, target: RefusedTarget): Response | Promise<Response> {
-  const previous = site.plans.find(c.req.query("previous") ?? "");
+  const previous = site.plans.find(c.req.query("id") ?? "");
   if (previous === undefined || previous.progress !== undefined) {
     throw new HTTPException(400, { message: `Cannot plan with this target. ${target.problem}` });
   }

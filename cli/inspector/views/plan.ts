@@ -210,7 +210,7 @@ function variantForms(
     html`<p class="field-problem" id="target-problem" role="alert">${
       displayText(refusedTarget.problem, 500)
     }</p>`;
-  const targetOptions = { omittedField: "to", query: { previous: tracked.id } };
+  const targetOptions = { omittedField: "to", query: { id: tracked.id } };
   const targetControls = html`
     ${trialField}
     <input name="to" aria-label="Another target" placeholder="Name of another queue" required

@@ -48,7 +48,11 @@ const KEY_COLUMNS: readonly Column<BusyKey>[] = [
   { title: "STATE", cell: keyState },
   { title: "CAP", cell: capText },
   { title: "RUNNING", cell: ({ running }) => number(running), right: true },
-  { title: "WAITING", cell: ({ waiting }) => number(waiting), right: true },
+  {
+    title: "WAITING",
+    cell: ({ waiting, isLowerBound }) => `${isLowerBound ? "≥ " : ""}${number(waiting)}`,
+    right: true,
+  },
 ];
 
 const RUNNING_COLUMNS: readonly Column<RunningMessage & { readonly name: string }>[] = [

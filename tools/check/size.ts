@@ -29,13 +29,13 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.3],
   ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 113.7],
   ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 110.6],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 158.8],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 159.2],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    185.9,
+    186.3,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 202.7],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 203],
 ];
 
 const withinBudgetLines: string[] = [];

@@ -33,7 +33,7 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    186.3,
+    186.4,
   ],
   ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 203],
 ];

@@ -209,10 +209,11 @@ export class Presence {
     if (rateLimits.length > 0 && worker.isLimited()) entry.limitedAtMs = clock.elapsed();
     // `"retryAfter"` is the pause that follows an HTTP 429.
     const pauseLeftMs = paused === "retryAfter" && worker.pauseLeftMs?.();
+    const allRunning = [...worker.deliveries()].filter(({ isAtWork }) => isAtWork);
+    if (allRunning.length >= concurrency) entry.limits.forgetShare();
     const waits = entry.limits.update(worker.waits(entry.lineCounter?.poll()), clock.elapsed());
     const limitPeriodMs = entry.limits.longestPeriodMs(clock.elapsed());
     const group = transport.forCompanion?.copyFor?.(queue);
-    const allRunning = [...worker.deliveries()].filter(({ isAtWork }) => isAtWork);
     const longestRunning = allRunning.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(
       0,
       MAX_LISTED_RUNNING,

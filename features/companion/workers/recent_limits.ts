@@ -26,6 +26,11 @@ export class RecentLimits {
     return periodsMs.length > 0 ? Math.max(...periodsMs) : undefined;
   }
 
+  /** Forgets the share, because the queue now waits for handler slots and not for a limit. */
+  forgetShare(): void {
+    this.#shareUntilMs = -Infinity;
+  }
+
   /** Records `waits`, and returns it with any share of a limit that the queue has just waited for. */
   update(waits: Waits | undefined, nowMs: number): Waits | undefined {
     // `cost` describes a message that may no longer be waiting.

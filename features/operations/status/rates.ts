@@ -10,6 +10,8 @@ import type { FoundWorker } from "../reading/workers.ts";
 import { type Attempts, RECENT_MINUTES, sumRecentAttempts } from "./recent.ts";
 
 const MINUTE_MS = 60_000;
+/** A limit with a period up to this admits bursts too small to disturb the current rates. */
+const MAX_SMOOTH_PERIOD_MS = 10_000;
 /** The shortest span of an average under a rate limit. */
 const MIN_LIMITED_SPAN_MS = 3 * MINUTE_MS;
 
@@ -26,7 +28,7 @@ export async function ratesPerMinute(
   nowMs: number,
 ): Promise<Attempts> {
   const limitPeriodMs = Math.max(0, ...workers.map(({ recent }) => recent.limitPeriodMs ?? 0));
-  if (limitPeriodMs === 0) return currentRates(recentMinutes, nowMs);
+  if (limitPeriodMs <= MAX_SMOOTH_PERIOD_MS) return currentRates(recentMinutes, nowMs);
   const periodMs = Math.min(limitPeriodMs, KEPT_MS - MINUTE_MS);
   const spanMinutes = Math.round(Math.ceil(MIN_LIMITED_SPAN_MS / periodMs) * periodMs / MINUTE_MS);
   const minutes = spanMinutes < RECENT_MINUTES ? recentMinutes : await readMinutes(spanMinutes + 1);

@@ -59,8 +59,8 @@ export interface QueueWithStatus extends TimedQueueStats, Pick<QueueWork, "keys"
   readonly further: readonly QueueStatus[];
   /**
    * How many handlers returned and threw per minute, averaged over the last one to two minutes.
-   * Under a rate limit, the average covers whole periods and at least three minutes. Requires a
-   * companion.
+   * Under a rate limit with a period above ten seconds, the average covers whole periods and at
+   * least three minutes. Requires a companion.
    */
   readonly perMinute?: { readonly handled: number; readonly failed: number };
   /**

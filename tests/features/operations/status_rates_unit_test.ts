@@ -41,3 +41,17 @@ for (
       }
     }));
 }
+
+test("under a limit per second, the rate follows a burst on a quiet queue", () =>
+  withFleet(async (fleet) => {
+    const { bq, work } = fleet.member({});
+    void bq.handle(URN, work).run({ concurrency: 5, rateLimit: { max: 5, perMs: 1_000 } });
+    await fleet.publish(1, () => ({ ms: 10 }));
+    await fleet.clock.advance(3 * MINUTE_MS - fleet.clock.now() % MINUTE_MS);
+    await fleet.publish(600, () => ({ ms: 10 }));
+    await fleet.clock.advance(75_000);
+
+    const [row] = await advanceUntilSettled(statuses(bq, { queues: ["default"] }), fleet.clock);
+
+    assert.equal(row!.perMinute!.handled, 300);
+  }));

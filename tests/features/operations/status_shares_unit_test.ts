@@ -123,3 +123,19 @@ test("a queue stops naming its share once the limit no longer binds", () =>
 
     assert.equal((await read()).status.label, "working");
   }));
+
+test("a queue that fills every handler slot does not name its earlier share", () =>
+  withFleet(async (fleet) => {
+    const { bq, work } = fleet.member({});
+    await fleet.publish(60, () => ({ ms: 10 }), "paid");
+    await fleet.publish(10, () => ({ ms: 10 }), "free");
+    const rateLimit = { ...REQUESTS, max: 60 };
+    void bq.handle(URN, work).run({ priority: { paid: 9, free: 1 }, concurrency: 2, rateLimit });
+    await fleet.clock.advance(62_000);
+    await fleet.publish(8, () => ({ ms: 20_000 }), "free");
+    await fleet.clock.advance(14_000);
+
+    const [row] = await advanceUntilSettled(statuses(bq, { queues: ["free"] }), fleet.clock);
+
+    assert.equal(row!.status.label, "working");
+  }));

@@ -17,7 +17,10 @@ import { eventually, test } from "../../../fixtures/harness.ts";
 import { withGroupFixture } from "../group_fixture.ts";
 
 const ignore = await absentKafka();
-const broker = brokerOfFile(ignore, () => startKafka());
+/** The default is 100 MiB, and a record of that size would block a slow machine for too long. */
+const MAX_REQUEST_BYTES = 17 * 2 ** 20;
+const conf = [["socket.request.max.bytes", `${MAX_REQUEST_BYTES}`]] as const;
+const broker = brokerOfFile(ignore, () => startKafka({ conf }));
 
 for (const size of [1_000, 200_000, 900_000]) {
   test(
@@ -83,12 +86,11 @@ test(
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
       const producer = await group.open({ compression: "gzip" });
-      // `socket.request.max.bytes` is 100 MiB, and `limits.maxBytes` 64 MiB.
       const body = new TextEncoder().encode(
-        SAMPLE_BODY.replace('"id":7', `"pad":"${"x".repeat(101 * 2 ** 20)}"`),
+        SAMPLE_BODY.replace('"id":7', `"pad":"${"x".repeat(MAX_REQUEST_BYTES)}"`),
       );
       assert.deepEqual(await producer.publish(queue, [{ body }]), [{ status: "confirmed" }]);
-      const { bq, seen } = group.client(queue, { deadLetter: true });
+      const { bq, seen } = group.client(queue, { deadLetter: true, limits: { maxBytes: 2 ** 20 } });
       bq.handle(SAMPLE_URN, () => {});
       const stop = group.startWorker(bq);
       await seen.waitFor(() => seen.of("deadLettered").length + seen.of("writeFailed").length > 0);

@@ -19,14 +19,16 @@ const LOOKUP_TIMEOUT_MS = 2_000;
 /** After a failed lookup, the ledgers that it covers trigger no new lookup for this long. */
 const RETRY_AFTER_MS = 10_000;
 
+/** `failed` has the time, by `Clock.elapsed`, from which the lookup may be repeated. */
+type LookupState =
+  | { readonly kind: "pending" }
+  | { readonly kind: "answered" }
+  | { readonly kind: "failed"; readonly retryAtMs: number };
+
 interface Lookup {
   /** The highest ledger that the lookup covers. */
   readonly ledger: number;
-  /**
-   * Until when the lookup may be reused, by `Clock.elapsed`. `Infinity` while it is pending, and
-   * `-Infinity` once it has succeeded and its result is stored in `Partitions`.
-   */
-  reusableUntilMs: number;
+  state: LookupState;
   /** Resolves when the lookup succeeds, fails or times out. */
   readonly done: Promise<unknown>;
 }
@@ -35,8 +37,8 @@ interface Lookup {
 export class Partitions {
   readonly #fetchCount: () => Promise<number>;
   readonly #clock: Clock;
-  /** The latest partition count. `Infinity`, which accepts every partition, if it is unknown. */
-  #latestCount = Infinity;
+  /** The latest partition count. Undefined before the first answer, and after a failed lookup. */
+  #latestCount: number | undefined;
   /** Ledgers up to this id need no further lookup. */
   #verifiedLedger = -1;
   #highestCount = 0;
@@ -62,7 +64,7 @@ export class Partitions {
   /** Returns true if a new lookup shows fewer partitions than an earlier one. Never rejects. */
   async haveShrunk(): Promise<boolean> {
     if (this.#highestCount > 0) await this.#startLookup(this.#verifiedLedger).done;
-    return this.#latestCount < this.#highestCount;
+    return this.#latestCount !== undefined && this.#latestCount < this.#highestCount;
   }
 
   /**
@@ -71,19 +73,28 @@ export class Partitions {
    * times out, the last known count decides.
    */
   verify(partition: number, ledger: number): Promise<boolean> | undefined {
-    if (ledger <= this.#verifiedLedger && partition < this.#latestCount) return undefined;
+    if (ledger <= this.#verifiedLedger && this.#mayBelong(partition)) return undefined;
     let lookup = this.#latestLookup;
-    // Reuse the latest lookup unless it has expired, or does not cover this ledger. While the
-    // broker is silent, a new ledger alone starts no further lookup.
-    if (
-      lookup === undefined || this.#clock.elapsed() >= lookup.reusableUntilMs ||
-      (ledger > lookup.ledger && !this.#isBrokerSilent)
-    ) {
+    if (lookup === undefined || !this.#mayReuse(lookup, ledger)) {
       lookup = this.#startLookup(Math.max(ledger, this.#verifiedLedger));
       this.#latestLookup = lookup;
     }
     const done = this.#isBrokerSilent ? Promise.resolve() : lookup.done;
-    return done.then(() => partition < this.#latestCount);
+    return done.then(() => this.#mayBelong(partition));
+  }
+
+  /** While the count is unknown, every partition is accepted. */
+  #mayBelong(partition: number): boolean {
+    return this.#latestCount === undefined || partition < this.#latestCount;
+  }
+
+  /** Returns true if a message with this ledger needs no newer lookup than `lookup`. */
+  #mayReuse({ state, ledger: coveredLedger }: Lookup, ledger: number): boolean {
+    // `verify` has already applied the answer, and it did not accept the message.
+    if (state.kind === "answered") return false;
+    if (state.kind === "failed" && this.#clock.elapsed() >= state.retryAtMs) return false;
+    // While the broker is silent, a new ledger alone starts no further lookup.
+    return ledger <= coveredLedger || this.#isBrokerSilent;
   }
 
   #startLookup(ledger: number): Lookup {
@@ -92,18 +103,18 @@ export class Partitions {
       this.#latestCount = count;
       this.#highestCount = Math.max(this.#highestCount, count);
       this.trust(ledger);
-      lookup.reusableUntilMs = -Infinity;
+      lookup.state = { kind: "answered" };
     }, (error) => {
       // Forget the count, because the topic may have grown since the last answer.
-      this.#latestCount = Infinity;
+      this.#latestCount = undefined;
       // Without access to the admin API, retrying for this ledger cannot help.
       if (isUnsupported(error)) this.trust(ledger);
-      lookup.reusableUntilMs = this.#clock.elapsed() + RETRY_AFTER_MS;
+      lookup.state = { kind: "failed", retryAtMs: this.#clock.elapsed() + RETRY_AFTER_MS };
     });
     const done = sleep(this.#clock, LOOKUP_TIMEOUT_MS, resultRecorded).then((hasSettledInTime) => {
       if (!hasSettledInTime && lookup === this.#latestLookup) this.#isBrokerSilent = true;
     });
-    const lookup: Lookup = { ledger, reusableUntilMs: Infinity, done };
+    const lookup: Lookup = { ledger, state: { kind: "pending" }, done };
     return lookup;
   }
 }

@@ -51,10 +51,28 @@ const UNLISTED_QUEUES: SearchGap = {
     "queues when you start the inspector",
 };
 
+/** The parameters of the page. */
+type TraceQuery = {
+  readonly id: string;
+  /** The queue to search if the broker cannot list its queues. */
+  readonly queue: string | undefined;
+  /** True if the operator has agreed to receive from live queues too. */
+  readonly all: boolean;
+};
+
+/** The queues that a search may browse by receiving their messages. */
+type ReceiveScope = "none" | "deadLetters" | "allQueues";
+
+const RECEIVE_OPTION_BY_SCOPE: Record<ReceiveScope, FindOptions["receive"]> = {
+  none: false,
+  deadLetters: "deadLetters",
+  allQueues: true,
+};
+
 /** A running or finished search. */
 interface Search {
   /** The URL of the page that started the search. */
-  readonly of: string;
+  readonly pageUrl: string;
   readonly atMs: number;
   readonly content: Promise<Html>;
   /** The number of messages examined, the current queue, and when the page last polled. */
@@ -75,11 +93,11 @@ export function addTraceRoutes(app: Hono, site: Site): void {
       throw new HTTPException(400, { message: "Cannot find a message: no id was given." });
     }
     const queue = c.req.query("queue") && site.requireAllowedQueue(c.req.query("queue"));
-    const query = { id, queue, all: c.req.query("all") === "true" };
+    const query: TraceQuery = { id, queue, all: c.req.query("all") === "true" };
     const pageUrl = site.link("trace", query);
 
     const cached = c.req.method === "POST" ? undefined : searches.get(c.req.query("look") ?? "");
-    if (cached?.of === pageUrl) {
+    if (cached?.pageUrl === pageUrl) {
       cached.progress.askedAtMs = site.now();
       const content = await waitUpTo(site, RESULT_WAIT_MS / 4, cached.content);
       if (content === undefined) return c.html(searchingPage(site, id, cached.progress));
@@ -100,47 +118,60 @@ export function addTraceRoutes(app: Hono, site: Site): void {
     const { job, outboxGap } = mayShowJob || site.options.outbox ? await tryFindJob(site, id) : {};
     if (job && (mayShowJob || job.outboxRow)) return c.html(jobStatusPage(site, job));
 
-    const startSearch = (receive: FindOptions["receive"]): Search => {
-      const progress = { examined: 0, queue: "", askedAtMs: site.now() };
-      const onProgress = (examined: number, queue: string): void => {
-        Object.assign(progress, { examined, queue });
-        if (site.now() - progress.askedAtMs < ABANDON_AFTER_MS) return;
-        const message = "Cannot finish the search: its page was closed. Search again.";
-        throw new HTTPException(410, { message });
-      };
-      const content = searchQueuesForId(site, id, queue, { receive, onProgress }).then((result) => {
-        const hasSkippedQueues = result.gaps.some(({ reason }) => reason === "needsReceive");
-        // `browseConsentPrompt` renders a button that widens the search: to dead letters, then live queues.
-        const widerSearchPrompt = receive
-          ? browseConsentPrompt(
-            site.link("trace", { ...query, all: true }),
-            site.receiveWarning!,
-            "Search live queues",
-          )
-          : browseConsentPrompt(
-            site.link("trace", { id, queue }),
-            site.receiveWarning!,
-            "Search the dead letters",
-          );
-        // While a job is unfinished, any row with its id in the outbox is a duplicate.
-        const hasUnfinishedJob = result.jobs?.some(isUnfinished);
-        const list = traceList(site, id, hasUnfinishedJob ? result : { ...result, outboxGap });
-        return html`${list}${hasSkippedQueues && widerSearchPrompt}`;
-      });
-      // Avoid an unhandled rejection. The request that awaits the result reports the failure.
-      content.catch(() => {});
-      return { of: pageUrl, atMs: site.now(), content, progress };
-    };
-
-    const shouldReceive = c.req.method === "POST" && site.receiveWarning !== undefined;
-    // `true` allows receiving from all queues, and "deadLetters" only from dead-letter queues.
-    const search = startSearch(shouldReceive && (query.all || "deadLetters"));
+    const scope = receiveScopeOf(site, c.req.method, query);
+    const search = startSearch(site, query, scope, outboxGap);
     const content = await waitUpTo(site, RESULT_WAIT_MS, search.content);
-    if (content !== undefined && !shouldReceive) return c.html(tracePage(site, id, content));
+    if (content !== undefined && scope === "none") return c.html(tracePage(site, id, content));
     const searchId = crypto.randomUUID();
     searches.set(searchId, search);
     return c.redirect(site.link("trace", { ...query, look: searchId }), 303);
   });
+}
+
+/** Only a button's POST may receive, and only on a broker that has no other way to browse. */
+function receiveScopeOf(site: Site, method: string, { all }: TraceQuery): ReceiveScope {
+  if (method !== "POST" || site.receiveWarning === undefined) return "none";
+  return all ? "allQueues" : "deadLetters";
+}
+
+/** Starts a search in the background. `outboxGap` says why the outbox could not be checked. */
+function startSearch(
+  site: Site,
+  query: TraceQuery,
+  scope: ReceiveScope,
+  outboxGap: JobLookup["outboxGap"],
+): Search {
+  const { id, queue } = query;
+  const progress = { examined: 0, queue: "", askedAtMs: site.now() };
+  const onProgress = (examined: number, queue: string): void => {
+    Object.assign(progress, { examined, queue });
+    if (site.now() - progress.askedAtMs < ABANDON_AFTER_MS) return;
+    const message = "Cannot finish the search: its page was closed. Search again.";
+    throw new HTTPException(410, { message });
+  };
+  const receive = RECEIVE_OPTION_BY_SCOPE[scope];
+  const content = searchQueuesForId(site, id, queue, { receive, onProgress }).then((result) => {
+    const hasSkippedQueues = result.gaps.some(({ reason }) => reason === "needsReceive");
+    // While a job is unfinished, any row with its id in the outbox is a duplicate.
+    const hasUnfinishedJob = result.jobs?.some(isUnfinished);
+    const list = traceList(site, id, hasUnfinishedJob ? result : { ...result, outboxGap });
+    return html`${list}${hasSkippedQueues && widerSearchPrompt(site, query, scope)}`;
+  });
+  // Avoid an unhandled rejection. The request that awaits the result reports the failure.
+  content.catch(() => {});
+  return { pageUrl: site.link("trace", query), atMs: site.now(), content, progress };
+}
+
+/** Renders the button that widens a search: first to the dead letters, then to live queues. */
+function widerSearchPrompt(site: Site, { id, queue }: TraceQuery, scope: ReceiveScope): Html {
+  const warning = site.receiveWarning!;
+  return scope === "none"
+    ? browseConsentPrompt(site.link("trace", { id, queue }), warning, "Search the dead letters")
+    : browseConsentPrompt(
+      site.link("trace", { id, queue, all: true }),
+      warning,
+      "Search live queues",
+    );
 }
 
 /**

@@ -17,10 +17,16 @@ import {
   integer,
   plainName,
 } from "../../../internal/util/option_checks.ts";
-import { type ImportedLine, isTruncatedLine, readLine } from "../model/lines.ts";
+import {
+  type ImportedLine,
+  isTruncatedLine,
+  readLine,
+  truncationProblemOf,
+} from "../model/lines.ts";
 import { requireClient } from "../model/client_of.ts";
 import { ParsedMessage } from "../model/message.ts";
 import { checkMaxOption, type QueuePlan } from "../model/plan.ts";
+import { Fragments } from "./import_fragments.ts";
 import { ImportScan, type TargetedLine } from "./import_scan.ts";
 import { createImportApply } from "./import_write.ts";
 
@@ -53,15 +59,6 @@ export interface ImportOptions {
 }
 
 type LineReader = () => AsyncIterable<string> | Iterable<string>;
-/** Tracks export lines that were cut off by an interrupted write. `readMessages` updates it. */
-interface TruncatedLines {
-  /** The text of each truncated line that no later line has repeated in full, by line number. */
-  readonly unrepeated: Map<number, string>;
-  /** The number of a truncated line that must be reported as an error instead of skipped. */
-  readonly refused?: number;
-  /** The number of the last non-blank line. Set only once the whole input has been read. */
-  lastLine?: number;
-}
 
 const OPTION_CHECKS = {
   queue: plainName,
@@ -92,21 +89,16 @@ export async function planImport(
   callable("lines", lines);
   const scan = new ImportScan(requireClient(bq), settings.signal);
   const { review, timerReview, countByTarget, sample, notes } = scan;
-  const truncated: TruncatedLines = { unrepeated: new Map() };
-  for await (const line of readMessages(bq, lines, settings, truncated)) {
+  const fragments = new Fragments();
+  for await (const line of readMessages(bq, lines, settings, fragments)) {
     scan.add(line);
     if (timerReview.isBatchFull) await timerReview.checkBatch();
   }
   const { count } = scan;
-  const [badLine] = truncated.unrepeated.keys();
-  if (badLine !== undefined && badLine < (truncated.lastLine ?? 0)) {
-    // An interrupted write cannot explain a truncated line in the middle that is never repeated, so
-    // the file is damaged. Read the input again up to that line, which throws its parse error.
-    for await (
-      const _ of readMessages(bq, lines, settings, { unrepeated: new Map(), refused: badLine })
-    );
+  const { damaged, count: truncatedCount } = fragments;
+  if (damaged) {
+    throw lineError(damaged.lineNumber, truncationProblemOf(damaged.text, bq.internals.limits));
   }
-  const truncatedCount = truncated.unrepeated.size;
   if (count > 0) {
     notes.add("Repeating this import publishes the same messages again, with the same ids.");
   }
@@ -137,17 +129,11 @@ async function* readMessages(
   bq: BabelQueue,
   lines: LineReader,
   { queue: target, max = Infinity, skip = 0, signal }: ImportOptions,
-  truncated: TruncatedLines = { unrepeated: new Map() },
+  fragments: Fragments = new Fragments(),
 ): AsyncGenerator<TargetedLine> {
   let lineNumber = 0;
-  let lastLine = 0;
   const refuse = (reason: string): never => {
-    const error = new BabelQueueError(
-      "invalid_envelope",
-      `Cannot import line ${lineNumber}: ${reason}`,
-    );
-    // The CLI reads `lineProblem`, to report the reason with its own position in the file.
-    throw Object.defineProperty(error, "lineProblem", { value: reason });
+    throw lineError(lineNumber, reason);
   };
   for await (const rawLine of lines()) {
     signal?.throwIfAborted();
@@ -155,15 +141,9 @@ async function* readMessages(
     // This also removes a byte order mark and a carriage return.
     const text = rawLine.trim();
     if (text === "") continue;
-    lastLine = lineNumber;
-    // A drop can save each message as an export line before removing it. If it is interrupted in
-    // mid-line, the message stays and the next run writes the whole line, so ignore the fragment.
-    for (const [earlierLine, prefix] of truncated.unrepeated) {
-      if (text.startsWith(prefix)) truncated.unrepeated.delete(earlierLine);
-    }
-    const isRefused = lineNumber === truncated.refused;
-    if (skip > 0 && !isRefused) {
-      if (isTruncatedLine(text)) truncated.unrepeated.set(lineNumber, text);
+    fragments.noteLine(lineNumber, text);
+    if (skip > 0) {
+      if (isTruncatedLine(text)) fragments.add(lineNumber, text);
       else skip--;
       continue;
     }
@@ -172,8 +152,8 @@ async function* readMessages(
       line = readLine(text, bq.internals.limits, refuse);
     } catch (error) {
       // A truncated line is never valid JSON, so only a rejected line needs this slow test.
-      if (isRefused || !isTruncatedLine(text)) throw error;
-      truncated.unrepeated.set(lineNumber, text);
+      if (!isTruncatedLine(text)) throw error;
+      fragments.add(lineNumber, text);
       continue;
     }
     if (line.dueAtMs !== undefined && bq.internals.companion === undefined) {
@@ -200,7 +180,16 @@ async function* readMessages(
     max--;
     if (max === 0) return;
   }
-  truncated.lastLine = lastLine;
+  fragments.noteEndOfInput();
+}
+
+function lineError(lineNumber: number, reason: string): BabelQueueError {
+  const error = new BabelQueueError(
+    "invalid_envelope",
+    `Cannot import line ${lineNumber}: ${reason}`,
+  );
+  // The CLI reads `lineProblem`, to report the reason with its own position in the file.
+  return Object.defineProperty(error, "lineProblem", { value: reason });
 }
 
 /**

@@ -22,51 +22,61 @@ const MIN_LENGTH_FOR_SWAP = 4;
 /** The length at which a message's value is cut in a warning. */
 const MAX_QUOTED_LENGTH = 100;
 
-/** Ends this module's warnings. That of a literal list belongs to `slips.ts`, and always stays. */
-const ADVICE = "Correct the term, or remove it.";
+/** Describes how a message almost matches a term. */
+interface NearMiss {
+  readonly warning: string;
+  /**
+   * True if the warning claims that the term excludes no message, and so is withdrawn when it does.
+   * The warning about a literal list, from `slips.ts`, is true either way.
+   */
+  readonly isWithdrawnByMatch: boolean;
+}
+
+type Finder = (message: ParsedMessage) => NearMiss | undefined;
+
+/** A negated term that has excluded no message so far. */
+interface Suspect {
+  readonly condition: Condition;
+  readonly findNearMiss: Finder;
+  /** The first near miss that was found. */
+  nearMiss?: NearMiss | undefined;
+}
 
 /** Watches the negated terms of one filter during a scan. */
 export class NearMisses {
-  /** The negated terms that have excluded no message, each with its warning once it has one. */
-  readonly #suspects = new Map<Condition, string | undefined>();
-  readonly #finders = new Map<Condition, (message: ParsedMessage) => string | undefined>();
+  readonly #suspects = new Set<Suspect>();
   readonly #warnings: Set<string>;
 
   /** @param warnings The filter's warnings, which this keeps up to date. */
   constructor(conditions: readonly Condition[], warnings: Set<string>, nowMs: number) {
     this.#warnings = warnings;
     for (const condition of conditions.filter(({ term }) => term.negated)) {
-      this.#suspects.set(condition, undefined);
-      this.#finders.set(condition, createFinder(condition, nowMs));
+      this.#suspects.add({ condition, findNearMiss: createFinder(condition, nowMs) });
     }
   }
 
   /** Describes the first mistyped exception, judging by the messages seen so far. */
   get first(): string | undefined {
-    return [...this.#suspects.values()].find((warning) => warning !== undefined);
+    return [...this.#suspects].find(({ nearMiss }) => nearMiss)?.nearMiss?.warning;
   }
 
   /** Call it with each scanned message, and whether the whole filter selects it. */
   note(message: ParsedMessage, isSelected: boolean): void {
-    for (const [condition, warning] of this.#suspects) {
+    for (const suspect of this.#suspects) {
+      const { condition, nearMiss } = suspect;
       if (!isSelected && condition.matchesIgnoringNegation(message)) {
-        this.#suspects.delete(condition);
-        if (warning?.endsWith(ADVICE)) this.#warnings.delete(warning);
-      } else if (isSelected && warning === undefined) {
-        const newWarning = this.#finders.get(condition)!(message);
-        if (newWarning === undefined) continue;
-        this.#suspects.set(condition, newWarning);
-        this.#warnings.add(newWarning);
+        this.#suspects.delete(suspect);
+        if (nearMiss?.isWithdrawnByMatch) this.#warnings.delete(nearMiss.warning);
+      } else if (isSelected && nearMiss === undefined) {
+        suspect.nearMiss = suspect.findNearMiss(message);
+        if (suspect.nearMiss) this.#warnings.add(suspect.nearMiss.warning);
       }
     }
   }
 }
 
 /** Returns a function that describes how a message almost matches the term, if it does. */
-function createFinder(
-  condition: Condition,
-  nowMs: number,
-): (message: ParsedMessage) => string | undefined {
+function createFinder(condition: Condition, nowMs: number): Finder {
   const { term } = condition;
   const [literalList] = findLiteralListSlips(condition, nowMs);
   // Searches in the body and in the error ignore letter case already.
@@ -94,10 +104,14 @@ function createFinder(
     return undefined;
   };
   return (message) => {
-    if (literalList?.affects(message)) return literalList.warning;
+    if (literalList?.affects(message)) {
+      return { warning: literalList.warning, isWithdrawnByMatch: false };
+    }
     const intended = findIntendedTerm(message);
-    return intended &&
-      `${formatTerm(term)} excludes no message, but ${formatTerm(intended)} would. ${ADVICE}`;
+    if (intended === undefined) return undefined;
+    const warning = `${formatTerm(term)} excludes no message, but ${formatTerm(intended)} would. ` +
+      "Correct the term, or remove it.";
+    return { warning, isWithdrawnByMatch: true };
   };
 }
 

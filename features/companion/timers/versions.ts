@@ -156,29 +156,43 @@ export async function beginRelease(
   const waiting = new Map(
     displaced.map((entry, index) => [entry, orUndefined(() => decodeTimer(holders[index]!.data))]),
   );
-  const changes = [
-    ...corrections.flatMap(({ stored, timer }) => counterRaise(stored.id, timer.messageVersion!)),
-    ...judged.map((entry) => counterRead(mainIdOf(entry))),
-  ];
-  const counters = await store.change(changes, nowMs, signal);
-  const outdated = judged.filter((entry, index) =>
-    isOutdated(
-      entry.timer.messageVersion!,
-      waiting.get(entry),
-      counters[2 * corrections.length + index]!,
-    )
+  const counters = await raiseAndReadCounters(store, corrections, judged, nowMs, signal);
+  const outdated = judged.filter((entry) =>
+    isOutdated(entry.timer.messageVersion!, waiting.get(entry), counters.get(entry)!)
   );
   const overtaken = corrections
-    .map((entry, index) => ({
-      entry,
-      excess: counters[2 * index + 1]! - rankOf(entry.timer.messageVersion!),
-    }))
+    .map((entry) => ({ entry, excess: counters.get(entry)! - rankOf(entry.timer.messageVersion!) }))
     .filter(({ excess }) => excess > 0);
   const withheld = new Set([...outdated, ...overtaken.map(({ entry }) => entry)]);
   // If this fails, they wait for the next claim. Sent now, they would lose all their retries.
   const current = await lowerCountersOfCurrent(store, overtaken, nowMs, signal).catch(() => []);
   for (const entry of current) withheld.delete(entry);
   return { toSend: claimed.filter((entry) => !withheld.has(entry)), outdated };
+}
+
+/**
+ * Raises the counter of each of `toRaise`, and then reads that of each of `toRead`, in one store
+ * call. Returns the value that each timer's counter had after the timer's own changes.
+ */
+async function raiseAndReadCounters(
+  store: CompanionStore,
+  toRaise: readonly ClaimedTimer[],
+  toRead: readonly ClaimedTimer[],
+  nowMs: number,
+  signal: AbortSignal,
+): Promise<ReadonlyMap<ClaimedTimer, number>> {
+  const steps = [
+    ...toRaise.flatMap((entry) =>
+      counterRaise(entry.stored.id, entry.timer.messageVersion!).map((change) => ({
+        entry,
+        change,
+      }))
+    ),
+    ...toRead.map((entry) => ({ entry, change: counterRead(mainIdOf(entry)) })),
+  ];
+  const values = await store.change(steps.map(({ change }) => change), nowMs, signal);
+  // A raise has several steps, and the map keeps the value of the last.
+  return new Map(steps.map(({ entry }, index) => [entry, values[index]!]));
 }
 
 /**

@@ -58,7 +58,7 @@ import {
 import { chooseParentContext, standInProducerSpanOf } from "./parent.ts";
 import { type OtelSetup, watchRepeat } from "./repeated.ts";
 import { checkOptions, type OptionCheck } from "../internal/util/option_checks.ts";
-import { firstOf } from "../internal/util/timeouts.ts";
+import { raceAbort } from "../internal/util/timeouts.ts";
 
 /** Options for {@linkcode otel}. */
 export interface OtelOptions extends ShapeOptions {
@@ -220,7 +220,7 @@ export function otel(options: OtelOptions = {}): Plugin {
         // `untilAborted` runs the same race without the cost of creating an `AbortSignal`.
         return ctx instanceof MessageContext
           ? ctx.untilAborted(handlerPromise)
-          : firstOf(handlerPromise, signalOf(ctx));
+          : raceAbort(handlerPromise, signalOf(ctx));
       };
       const work = tracer === undefined
         ? runUntilAborted

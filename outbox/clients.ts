@@ -21,7 +21,7 @@ import { mysqlRunner } from "../internal/sql/mysql.ts";
 import { pgRunner, postgresRunner } from "../internal/sql/postgres.ts";
 import { sqliteRunner } from "../internal/sql/sqlite.ts";
 import { connectToPool } from "../internal/util/sql_errors.ts";
-import { firstOf } from "../internal/util/timeouts.ts";
+import { raceAbort } from "../internal/util/timeouts.ts";
 import { batchClientName } from "./http_clients.ts";
 import { reportsNoTransaction } from "./reservation.ts";
 
@@ -228,7 +228,7 @@ async function listenWithPostgresJs(
   signal: AbortSignal,
 ): Promise<void> {
   const subscription = await client.listen(channel, wake, wake);
-  await firstOf(new Promise<void>(() => {}), signal, () => {});
+  await raceAbort(new Promise<void>(() => {}), signal, () => {});
   // The connection, or the whole client, may already be closed.
   await subscription.unlisten().catch(() => {});
 }
@@ -249,7 +249,7 @@ async function listenWithPgPool(
     client.on("notification", wake);
     await client.query(`LISTEN "${channel}"`, []);
     wake(); // Rows may have been written before LISTEN took effect.
-    await firstOf(connectionLost, signal, () => {});
+    await raceAbort(connectionLost, signal, () => {});
   } finally {
     orUndefined(() => client.release(true));
   }

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { firstOf, sleep } from "../internal/util/timeouts.ts";
+import { combineSignals, raceAbort, sleep } from "../internal/util/timeouts.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
 import type { OutboxRunOptions } from "./relay_options.ts";
 
@@ -38,10 +38,9 @@ export function createRelayStop(
   const shutdownComplete = new AbortController();
   const brokerDown = new AbortController();
   const forcedStopTimeout = new AbortController();
-  // `firstOf` combines signals: the result aborts when any of them does, and `end` unsubscribes it.
-  const stopping = firstOf([signal, forceSignal, relayLoopExited.signal]);
-  const abandonBroker = firstOf([forceSignal, brokerDown.signal]);
-  const forcedOrComplete = firstOf([forceSignal, shutdownComplete.signal]);
+  const stopping = combineSignals([signal, forceSignal, relayLoopExited.signal]);
+  const abandonBroker = combineSignals([forceSignal, brokerDown.signal]);
+  const forcedOrComplete = combineSignals([forceSignal, shutdownComplete.signal]);
 
   /** While the last batch is finishing, aborts `brokerDown` if the broker is disconnected. */
   async function watchBroker(): Promise<void> {
@@ -75,5 +74,5 @@ export function createRelayStop(
 }
 
 function whenAborted(signal: AbortSignal): Promise<void> {
-  return firstOf(new Promise<void>(() => {}), signal, () => {});
+  return raceAbort(new Promise<void>(() => {}), signal, () => {});
 }

@@ -6,7 +6,7 @@
  */
 
 import { ConnectionError } from "../core/errors.ts";
-import { callAsPromise, firstOf } from "../internal/util/timeouts.ts";
+import { callAsPromise, raceAbort } from "../internal/util/timeouts.ts";
 import type { LeasingOutboxStore, OutboxClaim } from "./store.ts";
 import type { SharedTimer } from "../internal/util/shared_timer.ts";
 
@@ -47,7 +47,7 @@ export function timedStore(
     const abandonSignal = getAbandonSignal();
     const responseOrAbandon = abandonSignal === undefined
       ? response
-      : firstOf(response, abandonSignal, () => {
+      : raceAbort(response, abandonSignal, () => {
         response.then(onLateResult).catch(() => {});
         throw new ConnectionError(
           `Cannot ${verb} rows of '${table}': the database did not respond in time ` +
@@ -91,8 +91,8 @@ export function timedStore(
     wrappedStore.listen = async (wake, signal) => {
       const listening = store.listen!(wake, signal);
       // `listen` runs until `signal` aborts, so the timeout limits only how long it takes to stop.
-      await firstOf(listening, signal).catch(() => {});
-      await timer.settledWithin(firstOf(listening, getAbandonSignal()), timeoutMs);
+      await raceAbort(listening, signal).catch(() => {});
+      await timer.settledWithin(raceAbort(listening, getAbandonSignal()), timeoutMs);
     };
   }
   return wrappedStore;

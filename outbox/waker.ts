@@ -10,7 +10,7 @@
  */
 
 import type { Clock } from "../core/clock.ts";
-import { firstOf, sleep } from "../internal/util/timeouts.ts";
+import { combineSignals, sleep } from "../internal/util/timeouts.ts";
 
 /**
  * Minimum interval between two notifications from one store, because PostgreSQL serializes commits
@@ -104,7 +104,7 @@ export class Waker {
       this.#forgetOverdueRows();
       this.#currentSleepMs = Math.min(this.#nextSleepMs, this.#pollIntervalMs);
       this.#nextSleepMs *= 2;
-      const wakeOrAbort = firstOf([wakeSignal, signal]);
+      const wakeOrAbort = combineSignals([wakeSignal, signal]);
       await sleep(this.#clock, this.#currentSleepMs, wakeOrAbort.signal);
       wakeOrAbort.end();
       this.#currentSleepMs = 0;

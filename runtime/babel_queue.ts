@@ -52,7 +52,7 @@ import { announceRun } from "./api/stop_signal.ts";
 import { createInternals } from "./client_internals.ts";
 import { type ClientParts, createClientParts } from "./client_parts.ts";
 import { assertTransport } from "./connection/transport_argument.ts";
-import type { CompanionLink, DeclaredSchedule } from "./delivery/companion_link.ts";
+import type { ClientLink, DeclaredSchedule } from "./delivery/companion_link.ts";
 import { countQueue, peekQueue } from "./inspect.ts";
 import { Lifecycle } from "./lifecycle.ts";
 import { Registration } from "./registration.ts";
@@ -316,7 +316,7 @@ export class BabelQueue implements AsyncDisposable {
   }
 
   /** Returns the companion link. Throws if the client is closed or has no companion. */
-  #requireCompanion(action: string): Promise<CompanionLink> {
+  #requireCompanion(action: string): Promise<ClientLink> {
     this.#parts.connection.throwIfClosed();
     if (this.#parts.companion !== undefined) return this.#parts.companion.ready;
     const errorMessage = `Cannot ${action} a message without the option 'companion'`;

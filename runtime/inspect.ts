@@ -19,7 +19,7 @@ import type {
   Transport,
 } from "../transports/kit/transport.ts";
 import type { Connection } from "./connection/connection.ts";
-import type { CompanionSlot } from "./delivery/companion_link.ts";
+import type { CompanionSlot, InspectionLink } from "./delivery/companion_link.ts";
 
 const PEEK_OPTION_CHECKS = { max: integer(1), after: text };
 
@@ -30,7 +30,7 @@ export interface InspectionDeps {
   readonly transport: Transport;
   readonly connection: Connection;
   readonly clock: Clock;
-  readonly companion: CompanionSlot | undefined;
+  readonly companion: CompanionSlot<InspectionLink> | undefined;
 }
 
 /** Yields a queue's messages. They are read lazily, so the result is not a snapshot. */

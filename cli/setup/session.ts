@@ -12,7 +12,7 @@
 
 import { BabelQueue, type BabelQueueEvent, type BabelQueueOptions, describeEvent } from "@bq/core";
 import { hasCompanion } from "@bq/core/operations";
-import { firstOf, type Transport } from "@bq/core/transport";
+import { combineSignals, type Transport } from "@bq/core/transport";
 import { transportOf } from "./brokers.ts";
 import { type OpenCompanion, openCompanion } from "./companions.ts";
 import { type Config, loadConfig } from "./config.ts";
@@ -98,7 +98,7 @@ export class Session {
     const controller = new AbortController();
     this.#connectController = controller;
     const timer = setTimeout(() => controller.abort(), this.options.timeout * 1_000);
-    const { signal, end: removeListeners } = firstOf([controller.signal, this.io.signal]);
+    const { signal, end: removeListeners } = combineSignals([controller.signal, this.io.signal]);
     try {
       await bq.connect({ signal });
     } finally {

@@ -18,7 +18,7 @@ import {
   refuseOption,
   text,
 } from "../../internal/util/option_checks.ts";
-import { firstOf, sleep } from "../../internal/util/timeouts.ts";
+import { combineSignals, sleep } from "../../internal/util/timeouts.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { Finding, PeekOptions } from "../../transports/kit/transport.ts";
 import { Line, MAX_BATCH_SIZE } from "./fair/line.ts";
@@ -256,7 +256,7 @@ class Admin implements CompanionAdmin {
     let servedQueues: ReadonlyMap<string, string> = new Map(
       requestedQueues?.map((queue) => [this.fullNameOf(queue), queue]),
     );
-    const { signal, end: detachSignal } = firstOf([callerSignal, host.closing]);
+    const { signal, end: detachSignal } = combineSignals([callerSignal, host.closing]);
     const releaser = new Releaser(calls, host, () => signal.aborted ? new Map() : servedQueues);
     try {
       await host.connect(signal).catch((error) => signal.aborted || Promise.reject(error));

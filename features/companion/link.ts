@@ -18,15 +18,21 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { asError, codeOf, orUndefined } from "../../core/thrown.ts";
 import { tickIn } from "../../internal/util/tick_meta.ts";
-import { firstOf, sleep } from "../../internal/util/timeouts.ts";
+import { raceAbort, sleep } from "../../internal/util/timeouts.ts";
 import { REUSED_COUNT_NOTE } from "../../internal/util/reused_count.ts";
 import { messageId } from "../../runtime/api/publish_options.ts";
+import type { ActiveDelivery } from "../../runtime/delivery/active_delivery.ts";
 import type {
   CompanionHost,
   CompanionLink,
-  CompanionWorker,
   Publishable,
 } from "../../runtime/delivery/companion_link.ts";
+import type { NamedCaps, PermitHolder } from "../../runtime/delivery/permit_holder.ts";
+import type {
+  CompanionWorker,
+  RecordedOutcome,
+  SKIPPED,
+} from "../../runtime/delivery/worker_link.ts";
 import type {
   Delivery,
   Peeked,
@@ -199,7 +205,7 @@ export class Link implements CompanionLink {
   async cancel(id: string, signal: AbortSignal | undefined): Promise<boolean> {
     messageId("messageId", id);
     // The caller may not have awaited the publish of this message, so let its write finish first.
-    await firstOf(this.writer.written(id), signal, () => {});
+    await raceAbort(this.writer.written(id), signal, () => {});
     const timerId = this.names.timerOf(id);
     const version = this.writer.nextVersion();
     return await this.calls.call("cancel a timer", async (store, callSignal) => {
@@ -222,14 +228,18 @@ export class Link implements CompanionLink {
   }
 
   run(
-    ...[active, meta, handle]: Parameters<CompanionLink["run"]>
-  ): ReturnType<CompanionLink["run"]> {
+    active: ActiveDelivery,
+    meta: unknown,
+    handle: () => Promise<void>,
+  ): Promise<void | typeof SKIPPED> {
     const tick = tickIn(meta);
     // `overlap` means that this schedule's ticks must run one at a time.
     return tick?.overlap ? this.#lastRuns.run(active, tick, handle) : asHandlerOf([meta], handle);
   }
 
-  removalOf(run: Parameters<CompanionLink["removalOf"]>[0]): Promise<unknown> | undefined {
+  waitForTimerRemoval(
+    run: ActiveDelivery | readonly ActiveDelivery[],
+  ): Promise<unknown> | undefined {
     return this.releaser.unremoved.waitOf(run);
   }
 
@@ -237,15 +247,18 @@ export class Link implements CompanionLink {
     return isForLine ? lineAgeMsOf(this, queue) : overdueMsOf(this, queue);
   }
 
-  ran(...[active, queue, outcome, nowMs]: Parameters<CompanionLink["ran"]>): void {
+  recordOutcome(
+    active: ActiveDelivery,
+    queue: string,
+    outcome: RecordedOutcome,
+    nowMs: number,
+  ): void {
     const joined = this.#workers.get(queue);
     joined?.runs.add(active, outcome, nowMs);
     joined?.durations?.add(active, nowMs);
   }
 
-  permits(
-    ...[caps, onChange, random]: Parameters<CompanionLink["permits"]>
-  ): ReturnType<CompanionLink["permits"]> {
+  permits(caps: NamedCaps, onChange: () => void, random: number): PermitHolder {
     return new StoredPermits(this, caps, onChange, random);
   }
 
@@ -315,7 +328,7 @@ export class Link implements CompanionLink {
       release: (): Promise<void> => this.releaser.releaseDue(),
       wereReleased: (): boolean =>
         servedQueues.filter((target) => this.releaser.fed.delete(this.names.of(target))).length > 0,
-      removalOf: (deliveries: readonly Delivery[]): Promise<unknown> | undefined =>
+      waitForTimerRemoval: (deliveries: readonly Delivery[]): Promise<unknown> | undefined =>
         this.releaser.unremoved.waitOf(deliveries.map((delivery) => ({ delivery }))),
     };
     return withCompanion(source, {
@@ -388,8 +401,8 @@ export class Link implements CompanionLink {
     this.#unserved.close();
     if (this.jobSpares) await this.jobSpares.close(signal);
     // Like a transport, finish any publishes that the caller has not awaited.
-    await firstOf(Promise.all([this.writer.idle(), this.releaser.idle()]), signal, () => {});
-    if (!this.calls.isDown) await firstOf(this.environment.checking, signal, () => {});
+    await raceAbort(Promise.all([this.writer.idle(), this.releaser.idle()]), signal, () => {});
+    if (!this.calls.isDown) await raceAbort(this.environment.checking, signal, () => {});
     this.environment.close();
     this.calls.close();
     await this.#detach();

@@ -40,7 +40,7 @@ export interface SubscriptionParts {
     /** Returns true if timers were released to the queue since the last call, and resets that. */
     wereReleased(): boolean;
     /** Waits briefly for the release in progress that sent one of these deliveries, if any. */
-    removalOf(deliveries: readonly Delivery[]): Promise<unknown> | undefined;
+    waitForTimerRemoval(deliveries: readonly Delivery[]): Promise<unknown> | undefined;
   } | undefined;
 }
 
@@ -59,7 +59,7 @@ export function withCompanion(
     // `wereReleased` is also called just to reset its flag, so that the next empty receive does not
     // wait for a message that has already arrived. A message can arrive before the confirmation of
     // its release sets the flag, so reset it again when that release has finished.
-    void dueTimers?.removalOf(deliveries)?.then(dueTimers.wereReleased);
+    void dueTimers?.waitForTimerRemoval(deliveries)?.then(dueTimers.wereReleased);
     if (crashCounts && deliveries.some(({ redelivered }) => redelivered)) {
       await crashCounts.arrived(deliveries);
     }

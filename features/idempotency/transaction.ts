@@ -19,7 +19,7 @@ import { isInstruction } from "../../runtime/delivery/outage.ts";
 import type { SqlTransaction } from "../../internal/sql/executor.ts";
 import type { JobTransactionState } from "../../internal/util/job_transaction.ts";
 import { isReadOnly } from "../../internal/util/sql_errors.ts";
-import { callAsPromise, firstOf } from "../../internal/util/timeouts.ts";
+import { callAsPromise, raceAbort } from "../../internal/util/timeouts.ts";
 import { boundedTransaction } from "./bounded_transaction.ts";
 import {
   type Claim,
@@ -211,7 +211,7 @@ async function runInTransaction<Client>(
     await boundedTransaction(store.executor, leaseMs, signal, async (tx) => {
       lastTx = tx;
       // Race against the signal here too, because a custom executor may ignore it.
-      await firstOf(callAsPromise(async () => await runHandler(tx)), signal);
+      await raceAbort(callAsPromise(async () => await runHandler(tx)), signal);
       signal.throwIfAborted();
       if (claim === undefined) return;
       // Write the mark last, so that its row is locked as briefly as possible.

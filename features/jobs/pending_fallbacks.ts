@@ -8,7 +8,7 @@
  * @module
  */
 
-import { firstOf } from "../../internal/util/timeouts.ts";
+import { raceAbort } from "../../internal/util/timeouts.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import { afterOtherCall } from "../companion/store/store_calls.ts";
 
@@ -38,7 +38,7 @@ export class PendingFallbacks {
     const warn = (): void => this.#warnIfAnyRemain();
     signal.addEventListener("abort", warn);
     // `afterOtherCall` bounds the wait on Cloudflare Workers, where work dies with its request.
-    await firstOf(afterOtherCall(this.#waitUntilIdle(), this.#host.clock), signal, () => {});
+    await raceAbort(afterOtherCall(this.#waitUntilIdle(), this.#host.clock), signal, () => {});
     signal.removeEventListener("abort", warn);
     if (!signal.aborted) warn();
   }

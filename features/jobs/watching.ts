@@ -11,7 +11,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { firstOf } from "../../internal/util/timeouts.ts";
+import { raceAbort } from "../../internal/util/timeouts.ts";
 import { closedError } from "../../transports/kit/rules.ts";
 import type { CommittedJobs, JobView } from "./committed_jobs.ts";
 import { holdsId, isFinal, type JobRecord, statusOf } from "./record_format.ts";
@@ -56,7 +56,7 @@ export async function* watchJob(
       }
       nextLocalWrite = Promise.withResolvers();
       // `readResult` is undefined if the read failed or the signal aborted.
-      const readResult = await firstOf(read(), signal, toUndefined);
+      const readResult = await raceAbort(read(), signal, toUndefined);
       // An old failure is not the outcome of the job that this watcher is waiting for.
       const isAwaitingRecord = ifUnknown === "wait" && lastStatusJson === undefined;
       const isIdStillUnused = isAwaitingRecord && !holdsId(readResult?.record, records.now());
@@ -70,7 +70,7 @@ export async function* watchJob(
         // `opened` is undefined if nothing has changed, or if a later poll must decrypt it again.
         const opened = statusJson === lastStatusJson
           ? undefined
-          : await firstOf(open(status).catch(toUndefined), signal, toUndefined);
+          : await raceAbort(open(status).catch(toUndefined), signal, toUndefined);
         if (opened !== undefined) {
           yield opened;
           if (isFinal(status.state)) return;
@@ -88,7 +88,7 @@ export async function* watchJob(
       const sleeping = records.sleepUntilAligned(
         readResult ? intervalMs : Math.max(intervalMs, SPARING_INTERVAL_MS),
       );
-      await firstOf(Promise.race([nextLocalWrite.promise, sleeping]), signal, toUndefined);
+      await raceAbort(Promise.race([nextLocalWrite.promise, sleeping]), signal, toUndefined);
     }
   } finally {
     stopListening();

@@ -8,7 +8,7 @@
  */
 
 import { markBuiltInMiddleware } from "../../runtime/api/plugin.ts";
-import type { CompanionLink } from "../../runtime/delivery/companion_link.ts";
+import type { InspectionLink } from "../../runtime/delivery/companion_link.ts";
 import type { BabelQueue, BabelQueueEvent } from "../../runtime/mod.ts";
 import { type Port, setUnrefTimeout, workerThreads } from "./platform.ts";
 import {
@@ -146,8 +146,8 @@ export class ParentConnection {
       ? client.size(queue, options)
       : client.internals.companion?.then((link): unknown =>
         queryType === "late"
-          ? (link as CompanionLink).lateSchedules(queue)
-          : (link as CompanionLink).overdueMs(queue, (options as { ofLine?: boolean }).ofLine)
+          ? (link as InspectionLink).lateSchedules(queue)
+          : (link as InspectionLink).overdueMs(queue, (options as { ofLine?: boolean }).ofLine)
       );
     const answer = await Promise.resolve(pendingResult).then(
       (size) => ({ size }),

@@ -17,7 +17,7 @@ import {
   integer,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
-import { firstOf } from "../../internal/util/timeouts.ts";
+import { combineSignals } from "../../internal/util/timeouts.ts";
 import { printToConsole } from "../../runtime/api/events.ts";
 import { announceRun } from "../../runtime/api/stop_signal.ts";
 import type { BabelQueueEvent, HandlerContext, Health, Plugin } from "../../runtime/mod.ts";
@@ -159,8 +159,13 @@ export function startThreads(
   } = checked;
   const processSignals = checked.signal === undefined ? shutdownSignal() : undefined;
   const stopController = new AbortController();
-  const force = firstOf([checked.forceSignal, processSignals?.force]);
-  const stop = firstOf([checked.signal, processSignals?.stop, stopController.signal, force.signal]);
+  const force = combineSignals([checked.forceSignal, processSignals?.force]);
+  const stop = combineSignals([
+    checked.signal,
+    processSignals?.stop,
+    stopController.signal,
+    force.signal,
+  ]);
   // The plugins that `monitor` installs on the stand-in client.
   const monitorPlugins: Plugin[] = [];
   const emit = (event: BabelQueueEvent, threadNumber: number): void => {
@@ -215,7 +220,7 @@ export function startThreads(
   };
   const allThreadsEnded = Promise.all(threads.map((thread) => thread.run().catch(onFatalError)))
     .then(() => {
-      // Remove the listeners that `firstOf` added to the source signals.
+      // Remove the listeners that `combineSignals` added to the source signals.
       for (const { end } of [stop, force]) end();
       processSignals?.dispose();
       silenceWatch.stop();

@@ -16,7 +16,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { HEADER_REPLAY_BYPASS, isReplay } from "../../core/headers.ts";
 import { resetForRedrive } from "../../core/splice.ts";
-import { firstOf, sleep } from "../../internal/util/timeouts.ts";
+import { raceAbort, sleep } from "../../internal/util/timeouts.ts";
 import type { Delivery, Outgoing } from "../../transports/kit/transport.ts";
 import { Head, type HoldOptions } from "./head.ts";
 import type { ResolvedOptions } from "./options.ts";
@@ -230,7 +230,7 @@ async function moveBatch<S extends Step>(
   let steps: readonly S[] = [];
   try {
     const decision = decideBatch(source, examined, pass);
-    steps = await (pass.decideWrites ? decision : firstOf(decision, pass.stop));
+    steps = await (pass.decideWrites ? decision : raceAbort(decision, pass.stop));
   } catch (error) {
     errors.push(error);
   }

@@ -9,7 +9,7 @@
 
 import { messageOf } from "../../core/thrown.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
-import { firstOf } from "../../internal/util/timeouts.ts";
+import { raceAbort } from "../../internal/util/timeouts.ts";
 import type { Delivery, Transport } from "../../transports/kit/transport.ts";
 import {
   type BatchResult,
@@ -157,7 +157,7 @@ async function* redriveBatches(
         messages.filter(isReady).map((message) => plan(message, queue, options, checkTarget)),
       );
       yield {
-        items: await firstOf(plans, stop),
+        items: await raceAbort(plans, stop),
         unacknowledged: 0,
         errors: [],
       };

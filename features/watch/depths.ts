@@ -8,7 +8,7 @@
 
 import { Once } from "../../core/once.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
-import type { CompanionLink } from "../../runtime/delivery/companion_link.ts";
+import type { InspectionLink } from "../../runtime/delivery/companion_link.ts";
 import { REUSED_COUNT_NOTE } from "../../internal/util/reused_count.ts";
 import { sleep } from "../../internal/util/timeouts.ts";
 import type { QueueSize } from "../../transports/kit/transport.ts";
@@ -78,7 +78,7 @@ export class Depths {
    */
   async #fairBacklogAgeMs(queue: string, { ready, timers }: QueueSize): Promise<number> {
     if (ready === 0 || typeof timers !== "number") return 0;
-    const link = await this.#bq.internals.companion as CompanionLink;
+    const link = await this.#bq.internals.companion as InspectionLink;
     return await link.overdueMs(queue, true).catch(() => 0);
   }
 
@@ -88,7 +88,7 @@ export class Depths {
     const ages: Sample[] = [];
     const overdue: Sample[] = [];
     const timerQueries = queues.map(async (queue) => {
-      const ms = await (await bq.internals.companion as CompanionLink | undefined)
+      const ms = await (await bq.internals.companion as InspectionLink | undefined)
         ?.overdueMs(
           queue,
         );
@@ -96,7 +96,7 @@ export class Depths {
     });
     const late: Sample[] = [];
     const scheduleQueries = queues.map(async (queue) => {
-      const link = await bq.internals.companion as CompanionLink | undefined;
+      const link = await bq.internals.companion as InspectionLink | undefined;
       const worstFirst = await link?.lateSchedules(queue);
       if (worstFirst) late.push([{ queue }, (worstFirst[0]?.lateMs ?? 0) / 1_000]);
     });

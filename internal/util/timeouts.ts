@@ -1,6 +1,6 @@
 /**
- * Helpers for waiting: `sleep`, `withTimeout`, `firstOf` and the backoff formula. `sleep` and
- * `withTimeout` measure time on the `Clock` that they are given.
+ * Helpers for waiting: `sleep`, `withTimeout`, `raceAbort`, `combineSignals` and the backoff
+ * formula. `sleep` and `withTimeout` measure time on the `Clock` that they are given.
  *
  * @module
  */
@@ -115,8 +115,16 @@ export interface EndedSignal {
  *
  * @param signals The signals to follow. `undefined` entries are ignored.
  * @returns The combined signal, and its `end` function.
+ * @internal Exported for the packages of this library. The public name is `firstOf`.
  */
-export function firstOf(signals: readonly (AbortSignal | undefined)[]): EndedSignal;
+export function combineSignals(signals: readonly (AbortSignal | undefined)[]): EndedSignal {
+  const combined = new AbortController();
+  return {
+    signal: combined.signal,
+    end: listenForAbort(signals, (reason) => combined.abort(reason)),
+  };
+}
+
 /**
  * Waits until a promise settles or a signal aborts. If both have already happened, the promise
  * wins. If the signal wins, a later rejection of the promise is ignored.
@@ -125,27 +133,16 @@ export function firstOf(signals: readonly (AbortSignal | undefined)[]): EndedSig
  * @param signal Ends the wait, if given.
  * @param otherwise Returns the result, or throws, after an abort. By default it throws the reason.
  * @returns The result of the promise or of `otherwise`.
+ * @internal Exported for the packages of this library. The public name is `firstOf`.
  */
-export function firstOf<T, U = never>(
+export function raceAbort<T, U = never>(
   promise: Promise<T>,
   signal: AbortSignal | undefined,
-  otherwise?: (reason: unknown) => U,
-): Promise<T | U>;
-export function firstOf(
-  signalsOrPromise: readonly (AbortSignal | undefined)[] | Promise<unknown>,
-  signal?: AbortSignal,
-  otherwise: (reason: unknown) => unknown = throwError,
-): EndedSignal | Promise<unknown> {
-  if (Array.isArray(signalsOrPromise)) {
-    const combined = new AbortController();
-    return {
-      signal: combined.signal,
-      end: listenForAbort(signalsOrPromise, (reason) => combined.abort(reason)),
-    };
-  }
+  otherwise: (reason: unknown) => U = throwError,
+): Promise<T | U> {
   const { promise: aborted, resolve } = Promise.withResolvers<unknown>();
   const stopListening = listenForAbort([signal], resolve);
-  return Promise.race([signalsOrPromise, aborted.then(otherwise)]).finally(stopListening);
+  return Promise.race([promise, aborted.then(otherwise)]).finally(stopListening);
 }
 
 /**
@@ -174,7 +171,7 @@ export async function withTimeout<T>(
   if (ms < Infinity) void sleep(clock, ms, finished.signal).then(abortUnlessFinished);
   try {
     const result = work(workAbort.signal);
-    return await (late ? firstOf(result, workAbort.signal, () => throwError(late())) : result);
+    return await (late ? raceAbort(result, workAbort.signal, () => throwError(late())) : result);
   } finally {
     // Without a reason, `abort` would build an exception.
     finished.abort(null);

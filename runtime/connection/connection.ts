@@ -14,7 +14,8 @@ import { asError } from "../../core/thrown.ts";
 import {
   backOffMs,
   callAsPromise,
-  firstOf,
+  combineSignals,
+  raceAbort,
   sleep,
   withTimeout,
 } from "../../internal/util/timeouts.ts";
@@ -151,7 +152,7 @@ export class Connection {
   async backOff(ms: number, signal: AbortSignal): Promise<void> {
     const wakeOnConnect = new AbortController();
     this.#backoffWaits.add(wakeOnConnect);
-    const wakeUp = firstOf([signal, wakeOnConnect.signal]);
+    const wakeUp = combineSignals([signal, wakeOnConnect.signal]);
     await sleep(this.#clock, ms, wakeUp.signal);
     wakeUp.end();
     this.#backoffWaits.delete(wakeOnConnect);
@@ -163,7 +164,7 @@ export class Connection {
       this.throwIfClosed();
       let attemptError: Error;
       try {
-        await firstOf(this.#joinOrStartAttempt(), abortedOrClosed, () => {
+        await raceAbort(this.#joinOrStartAttempt(), abortedOrClosed, () => {
           throw this.#lastError ?? this.#noAnswerError();
         });
         return;

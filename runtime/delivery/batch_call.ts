@@ -19,7 +19,7 @@
 
 import { BabelQueueError, HandlerTimeoutError } from "../../core/errors.ts";
 import { codeOf, isInstanceOf } from "../../core/thrown.ts";
-import { firstOf } from "../../internal/util/timeouts.ts";
+import { raceAbort } from "../../internal/util/timeouts.ts";
 import { ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
 import { BatchReservations, type HoldReservation } from "./batch_starts.ts";
@@ -266,7 +266,7 @@ export class BatchCall {
       if (failure === undefined) result.resolve();
       else result.reject(failure.error);
     });
-    await firstOf(handlerCall, ctx["~run"].signal(), () => {});
+    await raceAbort(handlerCall, ctx["~run"].signal(), () => {});
     return failure;
   }
 

@@ -10,6 +10,7 @@ import type { Transport } from "../../transports/kit/transport.ts";
 import type { Connection } from "../connection/connection.ts";
 import type { Choices } from "./choices.ts";
 import type { CompanionSlot } from "./companion_link.ts";
+import type { WorkerLink } from "./worker_link.ts";
 import type { EventHub } from "../api/events.ts";
 import type { HandlerRunner } from "./handler.ts";
 import type { KeptContext } from "../../internal/util/async_context.ts";
@@ -47,7 +48,7 @@ export interface ClientEnvironment {
   /** Coordinates how the client's queues isolate messages that may have crashed a worker. */
   readonly isolation: ClientIsolation;
   /** The store alongside the broker that keeps timers, schedules and worker status, if any. */
-  readonly companion?: CompanionSlot | undefined;
+  readonly companion?: CompanionSlot<WorkerLink> | undefined;
   /** The once-only warnings that have already been emitted. */
   readonly warned: Set<string>;
 }

@@ -21,7 +21,8 @@ import type { Deadline } from "../../internal/util/deadlines.ts";
 import type { SharedCaps } from "../api/flow_options.ts";
 import { groupPerKeyOf } from "../api/queue_options.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
-import type { CapKey, CompanionLink, PermitHolder } from "../delivery/companion_link.ts";
+import type { CapKey, PermitHolder } from "../delivery/permit_holder.ts";
+import type { WorkerLink } from "../delivery/worker_link.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import { MAX_DEPENDENCY_WAIT_MS } from "../delivery/mode.ts";
 import { Permit, RunPermits } from "../delivery/permit.ts";
@@ -171,7 +172,7 @@ export class PermitWaits {
     return this.#env.tally.busySlots > 0 && this.holder?.holdsUpOthers === true;
   }
 
-  createHolder(link: CompanionLink, onChange: () => void): PermitHolder {
+  createHolder(link: WorkerLink, onChange: () => void): PermitHolder {
     const { queue, options } = this.#env;
     const name = this.#caps.name ?? queue;
     return link.permits({ ...this.#caps, name }, onChange, options.random());

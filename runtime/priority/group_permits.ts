@@ -5,7 +5,7 @@
  * @module
  */
 
-import type { CapKey, PermitHolder } from "../delivery/companion_link.ts";
+import type { CapKey, PermitHolder } from "../delivery/permit_holder.ts";
 
 /** One queue's seat, as the permits see it. */
 export interface PermitUser {

@@ -6,7 +6,7 @@
  * @module
  */
 
-import type { CapKey, GiveBack, PermitHolder } from "../delivery/companion_link.ts";
+import type { CapKey, GiveBack, PermitHolder } from "../delivery/permit_holder.ts";
 
 /** Implements {@linkcode PermitHolder}, which documents the public members. */
 export class KeyPermits implements PermitHolder {

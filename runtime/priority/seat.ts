@@ -20,7 +20,7 @@
 import type { StallReason } from "../api/events.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
 import { groupPerKeyOf, type QueueOrder } from "../api/queue_options.ts";
-import type { PermitHolder } from "../delivery/companion_link.ts";
+import type { PermitHolder } from "../delivery/permit_holder.ts";
 import { type DeliveryEnvironment, ownSlots } from "../delivery/environment.ts";
 import type { Backlog } from "../flow/backlog.ts";
 import type { Gate } from "../flow/gate.ts";

@@ -20,7 +20,7 @@ import { checkOptions, plainName, refuseOption, text } from "../../internal/util
 import { assertCanDelay, cancelableUnsupportedError } from "../../transports/kit/rules.ts";
 import { callAsPromise } from "../../internal/util/timeouts.ts";
 import type { Transport } from "../../transports/kit/transport.ts";
-import type { CompanionSlot, Publishable } from "../delivery/companion_link.ts";
+import type { CompanionSlot, Publishable, PublisherLink } from "../delivery/companion_link.ts";
 import type { EncodedMessage } from "../api/internals.ts";
 import { assertMarksHavePlugin, type FieldKeys, markSupportOf } from "../api/marks.ts";
 import { isDefinition, type MessageDefinition, queueOf } from "../api/message.ts";
@@ -53,7 +53,7 @@ export interface PreparerEnvironment {
   readonly queue: string;
   /** The client's option `limits`. */
   readonly limits: Required<BodyLimits>;
-  readonly companion: CompanionSlot | undefined;
+  readonly companion: CompanionSlot<PublisherLink> | undefined;
   /** The client's handlers, whose definitions may mark fields of a message published by URN. */
   readonly router?: Pick<Router, "definitionOf">;
 }

@@ -22,7 +22,7 @@ import { PublishManyError, type PublishResult } from "../../core/errors.ts";
 import { asError, codeOf } from "../../core/thrown.ts";
 import { checkOptions, refuseOption } from "../../internal/util/option_checks.ts";
 import type { Deadlines } from "../../internal/util/deadlines.ts";
-import { firstOf, sleep } from "../../internal/util/timeouts.ts";
+import { raceAbort, sleep } from "../../internal/util/timeouts.ts";
 import type { PublishOutcome } from "../../transports/kit/transport.ts";
 import type { Connection } from "../connection/connection.ts";
 import type { Publishable } from "../delivery/companion_link.ts";
@@ -330,7 +330,7 @@ export class Publisher {
     this.#closeWait = { awaited: new Set(this.#publishesInProgress), resolve };
     if (this.#publishesInProgress.size === 0 || remainingMs <= 0) return undefined;
     const ignoreAbort = (): void => {};
-    const wakeEarly = firstOf(Promise.race([promise, connection.whenDown]), force, ignoreAbort);
+    const wakeEarly = raceAbort(Promise.race([promise, connection.whenDown]), force, ignoreAbort);
     return sleep(clock, Math.min(MAX_CLOSE_WAIT_MS, remainingMs / 2), wakeEarly);
   }
 

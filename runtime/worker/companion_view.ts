@@ -5,7 +5,7 @@
  * @module
  */
 
-import type { CompanionWorker } from "../delivery/companion_link.ts";
+import type { CompanionWorker } from "../delivery/worker_link.ts";
 import { findHolds, isRateLimited } from "./holds.ts";
 import type { Situation } from "./situation.ts";
 
@@ -28,7 +28,7 @@ export function createCompanionView(
       manager.backlog.movesBusyKeys = isMoving;
       env.wake();
     },
-    pauseLeftMs: () => gate.waitMs,
+    pauseLeftMs: () => gate.knownWaitMs,
     hold: (isPausedByOperator) => gate.setOperatorPause(isPausedByOperator),
   };
 }

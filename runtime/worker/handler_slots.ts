@@ -33,7 +33,7 @@ import { ActiveDelivery, type FinalFailure } from "../delivery/active_delivery.t
 import { BatchCall, type BatchOwner } from "../delivery/batch_call.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
 import type { HandlerContext, LastWrite, WaitingJob, WaitingJobs } from "../api/context.ts";
-import { SKIPPED } from "../delivery/companion_link.ts";
+import { SKIPPED } from "../delivery/worker_link.ts";
 import { thrownOutcome } from "../delivery/decide.ts";
 import type { Outcome } from "../delivery/decision.ts";
 import { type Dispatch, examine } from "../delivery/examine.ts";
@@ -402,7 +402,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     const { kind } = outcome;
     if (hasRun && active.run!.hasSlot) prefetch.recordRun(nowMs - active.startedAtMs);
     if (kind === "unknown_urn" || (hasRun && (kind === "handled" || kind === "failed"))) {
-      companion?.link?.ran(active, queue, outcome, nowMs);
+      companion?.link?.recordOutcome(active, queue, outcome, nowMs);
     }
     // A handler that gets an HTTP 429 throws `RateLimitError`, which asks to pause the queue.
     const hasPausedQueue = kind === "deferred" && gate.pauseIfAsked(outcome.error);
@@ -410,7 +410,9 @@ export class HandlerSlots implements BatchOwner, RunOwner {
       this.reruns.takeAfterQueuePause(active, outcome);
     } else {
       // The companion's statistics omit deferrals that pause the queue, so record the others here.
-      if (hasRun && kind === "deferred") companion?.link?.ran(active, queue, outcome, nowMs);
+      if (hasRun && kind === "deferred") {
+        companion?.link?.recordOutcome(active, queue, outcome, nowMs);
+      }
       // The breaker returns true if this run was its probe and the error counts as a failure.
       const isFailedProbe = hasRun && gate.reportToBreaker(active, outcome) && kind === "failed";
       // A probe most likely fails because the outage continues, so that normally uses no attempt.

@@ -119,11 +119,13 @@ export function isRateLimited(holds: readonly Hold[]): boolean {
 
 /** An open circuit is a fault even during another kind of pause. */
 function pauseOf({ state, gate }: Situation): Hold | undefined {
-  return gate.paused && {
+  if (gate.paused === undefined) return undefined;
+  // A stopping worker gives up on a pause in its next pass, together with the message that caused it.
+  const opening = gate.closed && !isEnding(state) ? gate.opening : undefined;
+  return {
     reason: gate.paused,
     fault: gate.circuitFailure,
-    // A stopping worker gives up on a pause in its next pass, together with the message that caused it.
-    waitMs: gate.closed && !isEnding(state) ? gate.waitMs : undefined,
+    waitMs: opening && (opening.kind === "timed" ? opening.inMs : Infinity),
     idlesSlots: !gate.mayStart,
   };
 }
@@ -136,7 +138,7 @@ function rateLimitOf({ state, gate, manager }: Situation): Hold | undefined {
     manager.deliveries().some((active) => limitWaits.wasRefused(active));
   if (limitWaits.size === 0 && !isAskingAgain && gate.limits.receivable(1) > 0) return undefined;
   // A stopping worker receives no more, so only its waiting deliveries count.
-  const untilReceiveMs = isEnding(state) || gate.waitMs === Infinity ? 0 : gate.waitMs;
+  const untilReceiveMs = isEnding(state) ? 0 : gate.knownWaitMs;
   const mustWait = untilReceiveMs > 0 || limitWaits.size > 0;
   const waitMs = mustWait ? Math.max(untilReceiveMs, limitWaits.longestWaitMs) : undefined;
   return { reason: "rateLimit", waitMs };

@@ -91,7 +91,7 @@ export const portable: Deno.lint.Rule = {
       MemberExpression(node) {
         const propertyName = identifierName(node.property);
         if (propertyName !== "any" || identifierName(node.object) !== "AbortSignal") return;
-        // `AbortSignal.any` can retain memory on a long-lived signal. The `firstOf` helper does not.
+        // `AbortSignal.any` can retain memory on a long-lived signal. `combineSignals` does not.
         const message = "it can retain memory on a long-lived signal: firstOf";
         context.report({ node, message });
       },

@@ -18,9 +18,9 @@ import {
   backOffMs,
   ConnectionError,
   type ConnectionStateEvent,
-  firstOf,
   isBytes,
   messageOf,
+  raceAbort,
   Refusals,
   sleep,
   SupervisedConnection,
@@ -190,7 +190,7 @@ export class BrokerConnection {
     };
     if (connection.is_open()) onOpen();
     try {
-      await firstOf(opened.promise, signal, () => {
+      await raceAbort(opened.promise, signal, () => {
         throw new ConnectionError(
           "Cannot use the supplied connection: timed out waiting for it to open",
         );

@@ -27,10 +27,10 @@ import {
   type Book,
   type BookEntry,
   type Delivery,
-  firstOf,
   type Outgoing,
   outgoingRecord,
   type PublishWindow,
+  raceAbort,
   type Settlement,
   type SettleResult,
   sleep,
@@ -250,7 +250,7 @@ export class ArtemisSource implements Source<Arrival> {
     // Opening a session forces a round trip, which shows that the broker has read the settlements.
     const session = connection.session();
     const roundTrip = new Promise<void>((resolve) => session.on("session_open", () => resolve()));
-    await sleep(clock, DRAIN_TIMEOUT_MS, firstOf(roundTrip, this.#book.ended, () => {}));
+    await sleep(clock, DRAIN_TIMEOUT_MS, raceAbort(roundTrip, this.#book.ended, () => {}));
     connection.endSession(session);
   }
 
@@ -271,9 +271,9 @@ export class ArtemisSource implements Source<Arrival> {
   async close(): Promise<void> {
     const { ended } = this.#book;
     // A broker that has fallen silent never opens the link, so wait only until `ended` aborts.
-    if (this.#pendingOpen) await firstOf(this.#pendingOpen, ended).catch(() => {});
+    if (this.#pendingOpen) await raceAbort(this.#pendingOpen, ended).catch(() => {});
     // Finish the drain first, or Qpid would count a delivery for each message still in transit.
-    if (this.#finalDrain) await firstOf(this.#finalDrain, ended, () => {});
+    if (this.#finalDrain) await raceAbort(this.#finalDrain, ended, () => {});
     const receivers = [this.#activeReceiver, ...this.#retiredReceivers].filter((receiver) =>
       receiver !== undefined
     );
@@ -456,7 +456,7 @@ export class ArtemisSource implements Source<Arrival> {
   }
 
   async #endTransaction(arrival: Arrival, shouldCommit: boolean): Promise<SettleResult> {
-    const isConfirmed = await firstOf(
+    const isConfirmed = await raceAbort(
       arrival.receiver.endTransaction(arrival, shouldCommit),
       this.#book.ended,
     );
@@ -516,7 +516,9 @@ export class ArtemisSource implements Source<Arrival> {
     if (isCopy) void filters.check(queue);
     const canStillSettle = await this.#book.write(entry, queue, async (deadline) => {
       assertAddress(queue);
-      const target = isCopy ? (await firstOf(copyTargets.targetFor(queue), deadline)).name : queue;
+      const target = isCopy
+        ? (await raceAbort(copyTargets.targetFor(queue), deadline)).name
+        : queue;
       return await publishWindow.publish(
         target,
         [toMessage(outgoing, clock.now(), arrival.received, overrides)],

@@ -17,10 +17,10 @@ import { Buffer } from "node:buffer";
 import {
   type BatchLimits,
   failedOutcome,
-  firstOf,
   markRefusal,
   type PendingPublish,
   type PublishOutcome,
+  raceAbort,
   reconnectDelayMs,
   tooLargeOutcome,
   type TransportContext,
@@ -261,7 +261,7 @@ export class Publisher {
     onSenderDetached(sender, (cause) => lifetime.abort(cause));
     try {
       // Creating a batch makes the SDK attach the link.
-      const emptyBatch = await firstOf(sender.createMessageBatch({ abortSignal }), abortSignal);
+      const emptyBatch = await raceAbort(sender.createMessageBatch({ abortSignal }), abortSignal);
       const maxBytes = maxMessageBytesOf(sender);
       if (maxBytes) {
         this.#link = { connection, sender, lifetime, maxBytes, emptyBatch };

@@ -38,13 +38,14 @@
 import {
   type Book,
   type BookEntry,
+  combineSignals,
   type Delivery,
-  firstOf,
   markOfCopy,
   messageOf,
   type Outgoing,
   outgoingRecord,
   type PublishOutcome,
+  raceAbort,
   type Settlement,
   type SettleResult,
   sleep,
@@ -209,7 +210,7 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
     if (this.#lockLossWatch?.connection === connection) return this.#lockLossWatch.allLost;
     connection.ended.throwIfAborted();
     this.#book.ended.throwIfAborted();
-    const eitherEnded = firstOf([connection.ended, this.#book.ended]);
+    const eitherEnded = combineSignals([connection.ended, this.#book.ended]);
     const { signal: allLocksLost } = childAbortController(eitherEnded.signal);
     allLocksLost.addEventListener("abort", () => {
       eitherEnded.end(); // Removes its listeners.
@@ -224,9 +225,9 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
     const { queue, stopped } = this.#book;
     try {
       if (this.#feed === undefined) {
-        if (this.#renewalAfterDetach) await firstOf(this.#renewalAfterDetach, stopped);
+        if (this.#renewalAfterDetach) await raceAbort(this.#renewalAfterDetach, stopped);
         this.#receiveError = undefined;
-        await firstOf(this.attach(), stopped);
+        await raceAbort(this.attach(), stopped);
       }
       await this.#awaitMessages(max, snapshot ? SNAPSHOT_TIMEOUT_MS : waitMs);
       // `remaining` is the number of the snapshot's messages that have not arrived yet.
@@ -265,7 +266,7 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
     // `deliveryCount` counts earlier deliveries, so it is `limit - 1` on the last one.
     const isNearLimit = this.#inbox.some(({ deliveryCount = 0 }) => deliveryCount >= limit - 2);
     if (isNearLimit && this.#feed) {
-      await firstOf(this.#feed.drain(), this.#book.stopped, () => {});
+      await raceAbort(this.#feed.drain(), this.#book.stopped, () => {});
     }
   }
 
@@ -279,7 +280,7 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
       if (feed === undefined || this.#receiveError !== undefined) throw this.#receiveError;
       const remainingMs = deadlineMs - clock.elapsed();
       if (remainingMs <= 0) {
-        await firstOf(feed.drain(), stopped);
+        await raceAbort(feed.drain(), stopped);
         if (feed !== this.#feed) throw this.#receiveError;
         return;
       }
@@ -495,7 +496,7 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
       await locked.renew();
       unrenewedMessages.delete(locked);
     }));
-    await sleep(this.#setup.context.clock, RENEW_TIMEOUT_MS, firstOf(renewals, allLocksLost));
+    await sleep(this.#setup.context.clock, RENEW_TIMEOUT_MS, raceAbort(renewals, allLocksLost));
     this.#reportLostLocks(cause, (locked) => unrenewedMessages.has(locked));
   }
 

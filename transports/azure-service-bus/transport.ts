@@ -16,7 +16,6 @@ import {
   defineTransport,
   type Delivery,
   type Driver,
-  firstOf,
   Once,
   type OpenOptions,
   type Outgoing,
@@ -26,6 +25,7 @@ import {
   type PublishOutcome,
   PublishWindow,
   type QueueSize,
+  raceAbort,
   readCursor,
   type SizeOptions,
   type Transport,
@@ -157,7 +157,7 @@ export function serviceBus(
           () => lifecycle.books.size > 0,
         );
         lifecycle.signal.throwIfAborted();
-        await firstOf(connection.open(), lifecycle.signal);
+        await raceAbort(connection.open(), lifecycle.signal);
         return new OpenBus(resolvedOptions, context, connection, lifecycle);
       } catch (error) {
         connection?.close();

@@ -12,8 +12,9 @@
 
 import {
   BabelQueueError,
+  combineSignals,
   ConnectionError,
-  firstOf,
+  raceAbort,
   type SignalOptions,
   SupervisedConnection,
   systemClock,
@@ -112,7 +113,7 @@ export class BrokerConnection {
    */
   async open(signal?: AbortSignal): Promise<void> {
     try {
-      await firstOf(this.#supervised.open(), signal);
+      await raceAbort(this.#supervised.open(), signal);
     } catch (error) {
       throw signal?.aborted ? error : toConnectionError("connect to Kafka", error);
     }
@@ -128,7 +129,7 @@ export class BrokerConnection {
     this.#activeProbe = new AbortController();
     const { signal } = this.#activeProbe;
     const pingCluster = (timeoutSignal: AbortSignal) =>
-      firstOf(this.client.connect(), timeoutSignal);
+      raceAbort(this.client.connect(), timeoutSignal);
     await withTimeout(DIAL_TIMEOUT_MS, this.#clock, signal, pingCluster).catch(() => {
       if (!signal.aborted) this.lost(cause);
     });
@@ -153,7 +154,7 @@ export class BrokerConnection {
   async backOff(ms: number, signal: AbortSignal): Promise<void> {
     const reconnected = new AbortController();
     const unwatch = this.#supervised.watch((event) => event?.code === "up" && reconnected.abort());
-    const abortOrReconnect = firstOf([signal, reconnected.signal]);
+    const abortOrReconnect = combineSignals([signal, reconnected.signal]);
     await this.#clock.sleep(ms, abortOrReconnect.signal);
     abortOrReconnect.end();
     unwatch();
@@ -174,7 +175,7 @@ export class BrokerConnection {
     const remainingConnections = connectionCountByClient.get(this.client)! - 1;
     connectionCountByClient.set(this.client, remainingConnections);
     if (remainingConnections === 0) {
-      await firstOf(this.client.close(options), options.signal, () => {});
+      await raceAbort(this.client.close(options), options.signal, () => {});
     }
   }
 }

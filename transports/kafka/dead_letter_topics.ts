@@ -5,7 +5,7 @@
  * @module
  */
 
-import { ConnectionError, firstOf, type PublishOutcome } from "@bq/core/transport";
+import { ConnectionError, type PublishOutcome, raceAbort } from "@bq/core/transport";
 import type { KafkaClient } from "./client.ts";
 import { CREATE_TOPIC_ADVICE, isNotAuthorized, refusesSettings, textOf } from "./errors.ts";
 import { awaitTopics, DEAD_LETTER_SETTINGS } from "./new_topics.ts";
@@ -37,7 +37,7 @@ export class DeadLetterTopics {
     this.#preparations.set(topic, preparation);
     let isConfirmed = false;
     try {
-      await firstOf(preparation, signal);
+      await raceAbort(preparation, signal);
       const outcomes = await publish();
       isConfirmed = outcomes[0]!.status === "confirmed";
       return outcomes;

@@ -20,11 +20,11 @@ import {
   type BatchLimits,
   type Clock,
   failedOutcome,
-  firstOf,
   markRefusal,
   type PendingPublish,
   type PublishOutcome,
   PublishWindow,
+  raceAbort,
   tooLargeOutcome,
   uncertainOutcome,
 } from "@bq/core/transport";
@@ -155,7 +155,7 @@ export class Publisher {
 
   /** Waits for the pending publishes until `signal` aborts, and then ends any that remain. */
   async close(signal: AbortSignal): Promise<void> {
-    await firstOf(this.#window.drained(), signal, () => {});
+    await raceAbort(this.#window.drained(), signal, () => {});
     this.#closeController.abort();
   }
 

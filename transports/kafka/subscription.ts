@@ -37,9 +37,9 @@ import {
   type BookEntry,
   ConnectionError,
   type Delivery,
-  firstOf,
   type Once,
   type PromiseException,
+  raceAbort,
   type SettleResult,
   sleep,
   type Source,
@@ -300,7 +300,11 @@ export class KafkaSource implements Source<ReceivedBatch> {
     let deadlineMs: number | undefined;
     while (!stopped.aborted) {
       if (!membership.joined) {
-        await firstOf(this.#setup.connection.probeOnFailure(membership.join()), stopped, () => {});
+        await raceAbort(
+          this.#setup.connection.probeOnFailure(membership.join()),
+          stopped,
+          () => {},
+        );
         continue;
       }
       const deliveries = this.#takeDeliveries(max);
@@ -320,7 +324,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
         if (this.buffer.partitions.length === 0) {
           // Check whether the topic has records that no member reads. `sleep` waits for the check,
           // up to a limit. A failure must not disturb an idle member; a later receive checks again.
-          const checkDone = firstOf(this.#assignmentCheck.checkRecords(), stopped, () => {});
+          const checkDone = raceAbort(this.#assignmentCheck.checkRecords(), stopped, () => {});
           await sleep(clock, ASSIGNMENT_CHECK_WAIT_MS, checkDone);
         }
         const lateDeliveries = this.#takeDeliveries(max);
@@ -626,7 +630,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const endOffsets = fetchUnreadEnds(client, groupId, topic, this.queue, clock, {
       skipLeaderless,
     });
-    return firstOf(endOffsets, this.#book.stopped, () => new Map());
+    return raceAbort(endOffsets, this.#book.stopped, () => new Map());
   }
 
   /**

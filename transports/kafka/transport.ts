@@ -15,7 +15,6 @@ import {
   type Capabilities,
   defineTransport,
   type Driver,
-  firstOf,
   isRepublished,
   mayOutliveGroup,
   Once,
@@ -26,6 +25,7 @@ import {
   publishUnrefused,
   purposeOf,
   type QueueSize,
+  raceAbort,
   type SizeOptions,
   toHex,
   type Transport,
@@ -363,7 +363,7 @@ async function* queues(state: OpenState, signal: AbortSignal | undefined): Async
   const listing = whenReady(clock, () => client.topics!()).catch((error) => {
     throw toConnectionError(action, error);
   });
-  for (const topic of await firstOf(listing, signal)) {
+  for (const topic of await raceAbort(listing, signal)) {
     // Without a prefix, skip the topics of Kafka and its tools, which begin with an underscore.
     const isInNamespace = topic.startsWith(prefix) && topic !== prefix &&
       (prefix !== "" || !topic.startsWith("_"));

@@ -13,7 +13,7 @@ import type { Book, BookEntry } from "./driver.ts";
 import { markCopyDeadline } from "./full_queue_checks.ts";
 import { closedError, isTooLargeError } from "./rules.ts";
 import { renewIfDue } from "../../internal/util/renew_map.ts";
-import { firstOf, withTimeout } from "../../internal/util/timeouts.ts";
+import { raceAbort, withTimeout } from "../../internal/util/timeouts.ts";
 import type { Delivery, PublishOutcome, SubscribeOptions } from "./transport.ts";
 
 /**
@@ -141,7 +141,7 @@ export class DeliveryBook<Handle> implements Book<Handle> {
   async waitUntilIdle(): Promise<void> {
     while (this.hasPendingWork) {
       const workFinished = new Promise<void>((resolve) => this.#wakeIdleWaiter = resolve);
-      await firstOf(workFinished, this.ended, () => {});
+      await raceAbort(workFinished, this.ended, () => {});
     }
   }
 

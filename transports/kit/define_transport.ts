@@ -11,7 +11,7 @@ import { DeliveryBook } from "./book.ts";
 import type { Book, Driver, DriverAdmin } from "./driver.ts";
 import { assertQueueName, cannotOpen, notOpen, refuseDelays } from "./rules.ts";
 import { SourceSubscription } from "./subscription.ts";
-import { firstOf } from "../../internal/util/timeouts.ts";
+import { combineSignals, raceAbort } from "../../internal/util/timeouts.ts";
 import type {
   SignalOptions,
   SubscribeOptions,
@@ -161,7 +161,7 @@ class LifeCycle<Connection, Handle> {
     options?.signal?.throwIfAborted();
     this.#state = "opening";
     const closed = this.#closedController.signal;
-    const { signal, end: removeListeners } = firstOf([options?.signal, closed]);
+    const { signal, end: removeListeners } = combineSignals([options?.signal, closed]);
     // While the broker is down, `open` is retried, and each attempt would repeat the same warnings
     // about settings. Emit each of them only once.
     const emit: TransportContext["emit"] = (event) => {
@@ -229,7 +229,7 @@ class LifeCycle<Connection, Handle> {
     if (signal?.aborted) this.#closeDeadline.abort();
     this.#shutdownPromise ??= this.#shutDown();
     // All calls share one shutdown, so a later call's signal also cuts the first call's wait short.
-    await firstOf(this.#shutdownPromise, signal, () => this.#closeDeadline.abort());
+    await raceAbort(this.#shutdownPromise, signal, () => this.#closeDeadline.abort());
     await this.#shutdownPromise;
   }
 
@@ -241,7 +241,7 @@ class LifeCycle<Connection, Handle> {
     // At the deadline, close the remaining ones again with the aborted signal, to end their waits.
     const subscriptionCloses = [...this.#subscriptions].map((subscription) => subscription.close());
     if (subscriptionCloses.length > 0) {
-      await firstOf(
+      await raceAbort(
         Promise.all(subscriptionCloses),
         signal,
         () => Promise.all([...this.#subscriptions].map((pending) => pending.close({ signal }))),
@@ -250,6 +250,6 @@ class LifeCycle<Connection, Handle> {
     this.#closedController.abort(new Error("the transport is closed"));
     if (this.#session === undefined) return;
     const disconnected = Promise.resolve(this.#driver.close(this.#session.connection, signal));
-    await firstOf(disconnected, signal, () => {});
+    await raceAbort(disconnected, signal, () => {});
   }
 }

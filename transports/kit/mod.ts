@@ -70,10 +70,12 @@ export {
 } from "./url_options.ts";
 export { neverConnected } from "./connect_errors.ts";
 export { settleEach } from "./settle_each.ts";
+export { firstOf } from "./first_of.ts";
 export {
   backOffMs,
+  combineSignals,
   type EndedSignal,
-  firstOf,
+  raceAbort,
   sleep,
   withTimeout,
 } from "../../internal/util/timeouts.ts";

@@ -17,7 +17,7 @@ import { type DeliveryBook, sortByArrival } from "./book.ts";
 import type { BookEntry, Source, SourceSettlement } from "./driver.ts";
 import { closedError } from "./rules.ts";
 import { settleEach } from "./settle_each.ts";
-import { firstOf } from "../../internal/util/timeouts.ts";
+import { raceAbort } from "../../internal/util/timeouts.ts";
 import type {
   Delivery,
   SettleEntry,
@@ -147,7 +147,7 @@ export class SourceSubscription<Handle> implements Subscription {
   async close({ signal }: SignalOptions = {}): Promise<void> {
     this.#closePromise ??= this.#close();
     // If the signal aborts, `end` makes the shared close stop waiting for the broker.
-    await firstOf(this.#closePromise, signal, () => this.#book.end());
+    await raceAbort(this.#closePromise, signal, () => this.#book.end());
     await this.#closePromise;
   }
 

@@ -11,7 +11,7 @@
 
 import type { Clock } from "../../core/clock.ts";
 import { asError } from "../../core/thrown.ts";
-import { backOffMs, firstOf } from "../../internal/util/timeouts.ts";
+import { backOffMs, raceAbort } from "../../internal/util/timeouts.ts";
 
 /** The cap on the default backoff between two dials. */
 const MAX_RECONNECT_DELAY_MS = 2_000;
@@ -176,7 +176,7 @@ export class SupervisedConnection<Connection> {
     if (condition()) return;
     const { promise, resolve } = Promise.withResolvers<void>();
     const unwatch = this.watch(() => condition() && resolve());
-    await firstOf(promise, signal, () => {});
+    await raceAbort(promise, signal, () => {});
     unwatch();
   }
 

@@ -13,7 +13,7 @@ import {
   type Clock,
   type Delivery,
   type EventLoopYield,
-  firstOf,
+  raceAbort,
   recordHeaders,
   type RetryDelay,
   type SettleResult,
@@ -62,7 +62,7 @@ export class MemorySource implements Source<StoredMessage> {
     const deadlineMs = nowMs + waitMs;
     const nextEventLoopTurn = eventLoop.ifOverdue(nowMs);
     if (nextEventLoopTurn !== undefined) {
-      await firstOf(nextEventLoopTurn, this.#book.stopped, () => {});
+      await raceAbort(nextEventLoopTurn, this.#book.stopped, () => {});
       nowMs = clock.elapsed();
     }
     while (!this.#book.stopped.aborted) {

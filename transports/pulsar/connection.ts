@@ -12,7 +12,7 @@
 import {
   BoundedMap,
   type ConnectionError,
-  firstOf,
+  raceAbort,
   Refusals,
   SupervisedConnection,
   type TransportContext,
@@ -102,7 +102,7 @@ export class Connections {
     const topic = Topic.of(PROBE_TOPIC, this.options);
     await withTimeout(timeoutMs, this.context.clock, signal, async (deadline) => {
       try {
-        await firstOf(this.adapter.probe(topic, deadline), deadline);
+        await raceAbort(this.adapter.probe(topic, deadline), deadline);
       } catch (error) {
         const status = statusOf(error);
         // A working setup can answer with these statuses: the role may be limited to other topics
@@ -161,7 +161,7 @@ export class Connections {
             Math.max(CLOSE_TIMEOUT_MS, minTimeoutMs),
             clock,
             signal,
-            (deadline) => firstOf(gracefulClose, deadline, () => {}),
+            (deadline) => raceAbort(gracefulClose, deadline, () => {}),
           );
         }
         supervised.close();

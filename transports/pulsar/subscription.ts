@@ -37,8 +37,8 @@ import {
   type BookEntry,
   type Clock,
   type Delivery,
-  firstOf,
   outgoingRecord,
+  raceAbort,
   type SettleResult,
   sleep,
   type Source,
@@ -250,7 +250,7 @@ export class PulsarSource implements Source<Arrival> {
   /** Opens the consumer. If order requires it, first waits until the previous consumer is gone. */
   async open(): Promise<void> {
     await awaitPredecessor(this.#book, this.#topic, this.#setup);
-    await firstOf(this.#connection.open(), this.#book.ended);
+    await raceAbort(this.#connection.open(), this.#book.ended);
     void this.#partitionWatch.run();
   }
 
@@ -477,7 +477,7 @@ export class PulsarSource implements Source<Arrival> {
 
   /** Waits for work on the crash notes, but only up to a timeout: the admin API may be slow. */
   async #awaitNotes(work: Promise<void>, timeoutMs: number = NOTES_TIMEOUT_MS): Promise<void> {
-    await sleep(this.#clock, timeoutMs, firstOf(work, this.#book.ended, () => {}));
+    await sleep(this.#clock, timeoutMs, raceAbort(work, this.#book.ended, () => {}));
   }
 
   #createHandOver(): HandOver {
@@ -586,7 +586,7 @@ export class PulsarSource implements Source<Arrival> {
       }
       // If the topic was deleted and created again, the copy must wait for its new subscription.
       const partitionCheck = this.#partitionWatch.check(entry.handle.received);
-      if (partitionCheck !== undefined) await firstOf(partitionCheck, signal);
+      if (partitionCheck !== undefined) await raceAbort(partitionCheck, signal);
       return await publisher.publish(queue, [message], signal);
     });
     // If the consumer was lost meanwhile, the broker redelivers the original as well as the copy.

@@ -14,13 +14,13 @@ import {
   type Delivery,
   type Driver,
   type DriverAdmin,
-  firstOf,
   mayOutliveGroup,
   Once,
   type Peeked,
   type PeekOptions,
   purposeOf,
   type QueueSize,
+  raceAbort,
   type SizeOptions,
   sleep,
   type Transport,
@@ -278,7 +278,7 @@ async function closeOwnedClient(
   signal: AbortSignal,
 ): Promise<void> {
   if (ownedClient !== undefined) {
-    await sleep(clock, CLIENT_CLOSE_TIMEOUT_MS, firstOf(ownedClient.close(), signal));
+    await sleep(clock, CLIENT_CLOSE_TIMEOUT_MS, raceAbort(ownedClient.close(), signal));
   }
 }
 
@@ -340,7 +340,7 @@ function createDriverAdmin(options: ResolvedOptions): DriverAdmin<OpenTransport>
     },
     async *queues({ admin }, signal) {
       const { prefix } = options;
-      for (const name of (await firstOf(admin.topics(), signal)).names) {
+      for (const name of (await raceAbort(admin.topics(), signal)).names) {
         const localName = name.slice(name.lastIndexOf("/") + 1);
         // The broker's system topics begin with two underscores.
         if (localName.startsWith(prefix) && localName !== prefix && !localName.startsWith("__")) {

@@ -17,9 +17,9 @@ import {
   type Clock,
   ConnectionError,
   type ConnectionStateEvent,
-  firstOf,
   importClient,
   messageOf,
+  raceAbort,
   rethrow,
   sleep,
   SupervisedConnection,
@@ -204,7 +204,7 @@ export class BrokerConnection {
     const closed = connection.close();
     const { clock } = this.#options;
     // `closed` rejects if the connection is lost at this very moment.
-    await withTimeout(CLOSE_TIMEOUT_MS, clock, signal, (deadline) => firstOf(closed, deadline))
+    await withTimeout(CLOSE_TIMEOUT_MS, clock, signal, (deadline) => raceAbort(closed, deadline))
       .catch(() => {});
     destroySocket(connection);
   }
@@ -416,7 +416,7 @@ export async function dial(
     socketOptions as never,
   );
   try {
-    const connection = await firstOf(connecting, signal, () => {
+    const connection = await raceAbort(connecting, signal, () => {
       // The connection may still come up after the abort, and nobody would use it.
       connecting.then(destroySocket, () => {});
       throw new Error(`no answer from ${hostname}:${port}`);

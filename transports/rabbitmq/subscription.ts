@@ -27,8 +27,9 @@
 import {
   type Book,
   type BookEntry,
+  combineSignals,
   type Delivery,
-  firstOf,
+  raceAbort,
   type SettleResult,
   sleep,
   type Source,
@@ -298,7 +299,7 @@ export class RabbitmqSource implements Source<Arrival> {
       return consumerChannel.nack(message);
     }
     // Wait until the consumer is cancelled, or the copy could be delivered here again.
-    if (stopped.aborted) await firstOf(this.consumer.untilArrivalsEnd(), ended, () => {});
+    if (stopped.aborted) await raceAbort(this.consumer.untilArrivalsEnd(), ended, () => {});
     // A tool's copy keeps `x-death`, which records why the broker dead-lettered the message.
     const properties = this.#withCarriedCount(
       message,
@@ -306,7 +307,7 @@ export class RabbitmqSource implements Source<Arrival> {
         ? verbatimProperties(message, this.#username)
         : requeuedProperties(message.properties, this.#username),
     );
-    const { signal, end } = firstOf([consumerChannel.dead, ended]);
+    const { signal, end } = combineSignals([consumerChannel.dead, ended]);
     const copying = this.#replacements.requeueAsCopy(arrived, properties, signal);
     const wasRequeued = await copying.finally(end);
     if (wasRequeued) this.#snapshotRequeues?.recordCopy();

@@ -16,12 +16,12 @@ import {
   defineTransport,
   type Delivery,
   type Driver,
-  firstOf,
   type OpenOptions,
   type Outgoing,
   outgoingHeaders,
   purposeOf,
   type QueueSize,
+  raceAbort,
   type Transport,
   type TransportContext,
   urlAndOptions,
@@ -225,7 +225,7 @@ async function connect(
   const guaranteeWarnings = new GuaranteeWarnings(context);
   const [publishing, receiving] = createConnections(options, context, guaranteeWarnings, closed);
   try {
-    await firstOf(publishing.broker.open(), signal);
+    await raceAbort(publishing.broker.open(), signal);
   } catch (error) {
     void publishing.broker.close(signal);
     throw connectionError("connect to RabbitMQ", error);

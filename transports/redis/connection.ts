@@ -24,8 +24,8 @@ import {
   BabelQueueError,
   type ConnectionError,
   type ConnectionStateEvent,
-  firstOf,
   isBytes,
+  raceAbort,
   Refusals,
   sleep,
   SupervisedConnection,
@@ -182,7 +182,7 @@ export class BrokerConnection {
 
   /** Connects for the first time. If this rejects, the caller must call `close`. */
   async open(signal: AbortSignal): Promise<void> {
-    await firstOf(this.#supervisor.open(), signal);
+    await raceAbort(this.#supervisor.open(), signal);
     this.#lastAliveAtMs = this.#context.clock.now();
     this.#supervisor.watch((event) => {
       if (event) this.#onSupervisorEvent(event);

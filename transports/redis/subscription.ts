@@ -28,7 +28,7 @@ import {
   type Book,
   type BookEntry,
   type Delivery,
-  firstOf,
+  raceAbort,
   type SettleResult,
   type Source,
   type SourceSettlement,
@@ -299,7 +299,7 @@ export class RedisSource implements Source<Lease> {
 
   async #setSoloCrashCounted(marks: CrashMarks, isAlone: boolean): Promise<void> {
     const { connection, layout, book } = this.#setup;
-    await firstOf(connection.send(markAlone(layout.crashesKey, marks, isAlone)), book.ended);
+    await raceAbort(connection.send(markAlone(layout.crashesKey, marks, isAlone)), book.ended);
   }
 
   /**
@@ -315,7 +315,7 @@ export class RedisSource implements Source<Lease> {
     const result = await outcome;
     const clearCommand = result === "settled" &&
       clearMarks(layout.crashesKey, marks, settlement, this.#marksOfSoloRuns.has(marks));
-    if (clearCommand) await firstOf(connection.send(clearCommand), book.ended).catch(() => {});
+    if (clearCommand) await raceAbort(connection.send(clearCommand), book.ended).catch(() => {});
     return result;
   }
 

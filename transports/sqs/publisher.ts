@@ -19,12 +19,12 @@ import {
   assertQueueName,
   ConnectionError,
   failedOutcome,
-  firstOf,
   markRefusal,
   messageOf,
   Once,
   projectionOf,
   type PublishOutcome,
+  raceAbort,
   refuseDelays,
   tooLargeOutcome,
   uncertainOutcome,
@@ -105,7 +105,7 @@ export class Publisher {
       })
     );
     // An abort only ends the wait. Each outcome then reflects its entry's current status.
-    await firstOf(Promise.all(pendingSends), signal, () => {});
+    await raceAbort(Promise.all(pendingSends), signal, () => {});
     const outcomes = entries.map((entry) =>
       "fields" in entry ? toOutcome(operation, entry) : entry
     );

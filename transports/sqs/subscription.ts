@@ -28,10 +28,10 @@ import {
   type BookEntry,
   ConnectionError,
   type Delivery,
-  firstOf,
   messageOf,
   Once,
   outgoingRecord,
+  raceAbort,
   type SettleResult,
   type Source,
   type SourceSettlement,
@@ -172,7 +172,7 @@ export class SqsSource implements Source<Receipt> {
       // SQS can hand a message to an aborted poll, which would leave the message hidden. So when
       // receiving stops, the poll continues in the background and requeues whatever it gets.
       const poll = this.#book.track(this.#poll(requestedCount, waitSeconds));
-      const deliveries = await firstOf(poll, stopped, () => null);
+      const deliveries = await raceAbort(poll, stopped, () => null);
       this.#adaptConcurrency(deliveries?.length ?? 0, requestedCount);
       if (deliveries !== null && deliveries.length > 0) return deliveries;
       // Null means that the poll returned nothing, or that receiving has stopped. `[]` means that a

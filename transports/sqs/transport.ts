@@ -11,9 +11,9 @@ import {
   type Book,
   defineTransport,
   type Driver,
-  firstOf,
   type OpenOptions,
   type QueueSize,
+  raceAbort,
   type SignalOptions,
   type SizeOptions,
   type Transport,
@@ -239,7 +239,7 @@ async function openTransport(
       options.prefix,
       closed,
     );
-    await firstOf(connection.open(), signal);
+    await raceAbort(connection.open(), signal);
     const publisher = new Publisher(options, connection);
     const copies = new Copies(connection, publisher);
     return {

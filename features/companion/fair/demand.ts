@@ -7,7 +7,7 @@
  */
 
 import type { Clock } from "../../../core/clock.ts";
-import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
+import type { CompanionWorker } from "../../../runtime/delivery/worker_link.ts";
 import type { Delivery, SettleEntry } from "../../../transports/kit/transport.ts";
 import type { Durations } from "./durations.ts";
 import { KeyRoom } from "./key_room.ts";

@@ -7,10 +7,8 @@
  */
 
 import { BoundedMap } from "../../../internal/util/bounded_map.ts";
-import type { CompanionLink } from "../../../runtime/delivery/companion_link.ts";
+import type { ActiveDelivery } from "../../../runtime/delivery/active_delivery.ts";
 import { type Key, MAX_KEYS } from "./turns.ts";
-
-type ActiveDelivery = Parameters<CompanionLink["ran"]>[0];
 
 /** A slow key's mean run takes at least this long, and `SLOW_FACTOR` times a quick key's mean. */
 const MIN_SLOW_RUN_MS = 1_000;

@@ -19,8 +19,8 @@
  * @module
  */
 
-import { firstOf, withTimeout } from "../../../internal/util/timeouts.ts";
-import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
+import { raceAbort, withTimeout } from "../../../internal/util/timeouts.ts";
+import type { CompanionWorker } from "../../../runtime/delivery/worker_link.ts";
 import { publishDue } from "../timers/publish_due.ts";
 import { asSent } from "../timers/sent_timers.ts";
 import type { StoredTimer } from "../store/store.ts";
@@ -227,7 +227,7 @@ export class Feeder {
       FAILURE_BACKOFF_MS,
       clock,
       undefined,
-      (signal) => firstOf(release, signal, () => {}),
+      (signal) => raceAbort(release, signal, () => {}),
     );
     if (this.#beingRemoved.length > 0) await this.#line.remove(this.#beingRemoved).catch(() => {});
   }

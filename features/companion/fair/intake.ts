@@ -23,9 +23,9 @@
  */
 
 import { projectionOf } from "../../../core/projection.ts";
-import { firstOf, sleep } from "../../../internal/util/timeouts.ts";
+import { combineSignals, raceAbort, sleep } from "../../../internal/util/timeouts.ts";
 import { outsideTrace } from "../../../internal/util/trace_context.ts";
-import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
+import type { CompanionWorker } from "../../../runtime/delivery/worker_link.ts";
 import type { Delivery, SettleEntry, Subscription } from "../../../transports/kit/transport.ts";
 import { BacklogProbe } from "./backlog_probe.ts";
 import { AHEAD_MS, Demand } from "./demand.ts";
@@ -226,7 +226,7 @@ export class Intake {
   async close(signal: AbortSignal | undefined): Promise<void> {
     this.#closed.abort();
     if (this.#isTicking || this.#setup.line.totals.hasUnsent || this.#isFair) {
-      await firstOf(this.flushHeld().then(() => this.#feeder.close()), signal, () => {});
+      await raceAbort(this.flushHeld().then(() => this.#feeder.close()), signal, () => {});
     }
     this.#held.close();
   }
@@ -342,7 +342,7 @@ export class Intake {
    */
   async #tickWhileNeeded(): Promise<void> {
     const { line, receiving } = this.#setup;
-    const { signal, end: detachSignal } = firstOf([receiving, this.#closed.signal]);
+    const { signal, end: detachSignal } = combineSignals([receiving, this.#closed.signal]);
     this.#isTicking = true;
     while (this.#isFair || line.isActive || line.totals.hasUnsent) {
       await sleep(this.#services.host.clock, Math.min(TICK_MS, this.#feeder.patienceMs), signal);

@@ -9,7 +9,7 @@
  */
 
 import type { LineCounts } from "../../../runtime/api/waits.ts";
-import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
+import type { CompanionWorker } from "../../../runtime/delivery/worker_link.ts";
 import type { Line, LineParts } from "./line.ts";
 import { keyOfEntry } from "./picker.ts";
 

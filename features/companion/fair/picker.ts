@@ -12,7 +12,7 @@
 
 import type { Clock } from "../../../core/clock.ts";
 import { orUndefined } from "../../../core/thrown.ts";
-import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
+import type { CompanionWorker } from "../../../runtime/delivery/worker_link.ts";
 import { NO_HEADERS } from "../../../transports/kit/rules.ts";
 import type { StoredTimer } from "../store/store.ts";
 import { decodeTimer, type Timer } from "../timers/timer.ts";

@@ -13,7 +13,7 @@
 
 import type { Clock } from "../../../core/clock.ts";
 import { BoundedMap } from "../../../internal/util/bounded_map.ts";
-import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
+import type { CompanionWorker } from "../../../runtime/delivery/worker_link.ts";
 import { type Durations, MIN_RUNS, type Runs, slowAmong } from "./durations.ts";
 import type { KeyRoom } from "./key_room.ts";
 import { type Key, MAX_KEYS, type Turns } from "./turns.ts";

@@ -15,11 +15,11 @@ import { uuid } from "../../../core/uuid.ts";
 import { RoundTrip } from "../../../internal/util/round_trip.ts";
 import type {
   CapKey,
-  CompanionHost,
   GiveBack,
   NamedCaps,
   PermitHolder,
-} from "../../../runtime/delivery/companion_link.ts";
+} from "../../../runtime/delivery/permit_holder.ts";
+import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import type { Names } from "../store/names.ts";
 import type { TimerSwap, TimerVersion } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";

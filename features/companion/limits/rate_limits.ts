@@ -11,7 +11,7 @@ import type { RateLimitStore } from "../../../runtime/api/rate_limit_store.ts";
 import type { Names } from "../store/names.ts";
 import type { CompanionStore } from "../store/store.ts";
 
-/** Implements `CompanionLink.rateLimits`. A limit counts apart for each broker and queue prefix. */
+/** Implements `WorkerLink.rateLimits`. A limit counts apart for each broker and queue prefix. */
 export function sharedRateLimits(
   store: CompanionStore,
   { scope }: Names,

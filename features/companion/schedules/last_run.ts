@@ -16,13 +16,11 @@ import { systemRandom } from "../../../core/clock.ts";
 import { BabelQueueError, DependencyError } from "../../../core/errors.ts";
 import { codeOf, messageOf, orUndefined } from "../../../core/thrown.ts";
 import type { Tick } from "../../../internal/util/tick_meta.ts";
-import { callAsPromise, firstOf, sleep } from "../../../internal/util/timeouts.ts";
+import { callAsPromise, combineSignals, sleep } from "../../../internal/util/timeouts.ts";
 import { ClaimedError } from "../../../runtime/delivery/claimed_error.ts";
-import {
-  type CompanionHost,
-  type CompanionLink,
-  SKIPPED,
-} from "../../../runtime/delivery/companion_link.ts";
+import type { ActiveDelivery } from "../../../runtime/delivery/active_delivery.ts";
+import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
+import { SKIPPED } from "../../../runtime/delivery/worker_link.ts";
 import { toDependencyError } from "../../../runtime/delivery/outage.ts";
 import { hashOf } from "../store/hash.ts";
 import type { Names } from "../store/names.ts";
@@ -57,7 +55,6 @@ interface LastRun {
 
 const NEVER_RAN: LastRun = { v: 1, endedAtMs: 0, unfinished: [] };
 
-type ActiveDelivery = Parameters<CompanionLink["run"]>[0];
 type Run = NonNullable<ActiveDelivery["run"]>;
 
 /** Takes, renews and releases the leases for the ticks that one client handles. */
@@ -186,7 +183,7 @@ export class OverlapGuard {
     run: Run,
     runEnded: AbortSignal,
   ): Promise<void> {
-    const { signal, end } = firstOf([runEnded, run.signal()]);
+    const { signal, end } = combineSignals([runEnded, run.signal()]);
     while (true) {
       await sleep(this.#host.clock, RENEW_INTERVAL_MS, signal);
       if (signal.aborted) return end();

@@ -21,7 +21,7 @@ import {
 import { adviseMigration } from "../../../internal/sql/missing_table.ts";
 import type { TableName } from "../../../internal/sql/store_table.ts";
 import { isMissingTable } from "../../../internal/util/sql_errors.ts";
-import { firstOf, sleep } from "../../../internal/util/timeouts.ts";
+import { raceAbort, sleep } from "../../../internal/util/timeouts.ts";
 import { isWorkerd } from "../../../internal/util/workerd.ts";
 import { type CreateStatement, createTables } from "./sql_tables.ts";
 import { CALL_TIMEOUT_MS } from "../store/store_calls.ts";
@@ -155,7 +155,7 @@ export class SqlCalls {
     const workWithClearError = work.catch((error) =>
       signal.aborted && error === signal.reason ? throwTimeout() : Promise.reject(error)
     );
-    return firstOf(workWithClearError, signal, () => {
+    return raceAbort(workWithClearError, signal, () => {
       this.#unansweredCount++;
       void work.catch(() => {}).then(() => this.#unansweredCount--);
       return throwTimeout();

@@ -20,7 +20,8 @@ import { asError, isInstanceOf } from "../../../core/thrown.ts";
 import { withTimeout } from "../../../internal/util/timeouts.ts";
 import { brokerWaitMs } from "../../../runtime/api/retry.ts";
 import { ClaimedError } from "../../../runtime/delivery/claimed_error.ts";
-import type { CompanionHost, CompanionLink } from "../../../runtime/delivery/companion_link.ts";
+import type { ActiveDelivery } from "../../../runtime/delivery/active_delivery.ts";
+import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import type { Decision, Outcome, TimedSettlement } from "../../../runtime/delivery/decision.ts";
 import { LimitedError } from "../../../runtime/delivery/limited_error.ts";
 import type { CompanionSupport } from "../../../transports/kit/companion_support.ts";
@@ -32,7 +33,6 @@ import { copyOfDelivery, type Timer } from "./timer.ts";
 import type { TimerWriter } from "./timer_writer.ts";
 import { identityOf } from "./versions.ts";
 
-type ActiveDelivery = Parameters<CompanionLink["decide"]>[0];
 type DelayedSettlement = Extract<Settlement, { kind: "retry" | "release" }>;
 
 /** Timeout for publishing a copy directly. The worker allows 30 s for the whole settlement. */

@@ -14,7 +14,8 @@
 import { uuid } from "../../../core/uuid.ts";
 import { sleep } from "../../../internal/util/timeouts.ts";
 import { outsideTrace } from "../../../internal/util/trace_context.ts";
-import type { CompanionHost, CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
+import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
+import type { CompanionWorker } from "../../../runtime/delivery/worker_link.ts";
 import type { LineCounts, Waits } from "../../../runtime/api/waits.ts";
 import { hashOf } from "../store/hash.ts";
 import type { Names } from "../store/names.ts";

@@ -8,7 +8,8 @@
 import { decodeUtf8Lossy } from "../../../core/text.ts";
 import { isInstanceOf, orUndefined } from "../../../core/thrown.ts";
 import { ClaimedError } from "../../../runtime/delivery/claimed_error.ts";
-import type { CompanionLink, CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
+import type { ActiveDelivery } from "../../../runtime/delivery/active_delivery.ts";
+import type { CompanionWorker, RecordedOutcome } from "../../../runtime/delivery/worker_link.ts";
 import { requestedDelayMs } from "../../../runtime/delivery/decide.ts";
 import { LimitedError } from "../../../runtime/delivery/limited_error.ts";
 import { causeText, errorText } from "./error_text.ts";
@@ -25,8 +26,6 @@ import {
   truncate,
   type UrnWork,
 } from "./worker_row.ts";
-
-type ActiveDelivery = Parameters<CompanionLink["ran"]>[0];
 
 const MAX_TRACKED_URNS = 1_000;
 /** Maximum length of the row's lists `failures` and `longestMs`. */
@@ -72,7 +71,7 @@ export class RecentRuns {
     this.#options = options;
   }
 
-  add(active: ActiveDelivery, outcome: Parameters<CompanionLink["ran"]>[2], nowMs: number): void {
+  add(active: ActiveDelivery, outcome: RecordedOutcome, nowMs: number): void {
     const { urn, reconciled: earlierAttempts, messageId } = active.message;
     if (outcome.kind === "deferred") {
       const { error } = outcome;

@@ -7,7 +7,7 @@
 import { BabelQueueError, ConnectionError } from "../../../core/errors.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { type OptionCheck, plainName, refuseOption } from "../../../internal/util/option_checks.ts";
-import { firstOf, withTimeout } from "../../../internal/util/timeouts.ts";
+import { raceAbort, withTimeout } from "../../../internal/util/timeouts.ts";
 import { workQueueOf } from "../../redrive/fan_out.ts";
 import { queuesWithLine } from "./backlog.ts";
 import { requireClient } from "../model/client_of.ts";
@@ -68,7 +68,9 @@ export async function resolveQueues(
   );
   if (requested === undefined) {
     const fairQueues = queuesWithLine(bq);
-    for (const queue of await (signal ? firstOf(fairQueues, signal) : fairQueues)) names.add(queue);
+    for (const queue of await (signal ? raceAbort(fairQueues, signal) : fairQueues)) {
+      names.add(queue);
+    }
   }
   const workQueues = requested ? [...names] : toWorkQueues(names, deadLetterQueueOf);
   return {

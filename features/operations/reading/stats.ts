@@ -9,7 +9,7 @@
 import { asError } from "../../../core/thrown.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { abortSignal, checkOptions, flag } from "../../../internal/util/option_checks.ts";
-import { firstOf } from "../../../internal/util/timeouts.ts";
+import { raceAbort } from "../../../internal/util/timeouts.ts";
 import type { Peeked, QueueSize } from "../../../transports/kit/transport.ts";
 import { linkOf } from "../../companion/admin.ts";
 import { isLineCursor, readFirstEntries } from "../../companion/fair/line_reader.ts";
@@ -136,7 +136,7 @@ export async function countPairs(
     const batch = Promise.all(
       pairs.slice(start, start + CONCURRENCY).map((pair) => countPair(bq, pair, countMessages)),
     );
-    rows.push(...await (signal ? firstOf(batch, signal) : batch));
+    rows.push(...await (signal ? raceAbort(batch, signal) : batch));
   }
   return rows;
 }

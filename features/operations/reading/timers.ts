@@ -9,7 +9,7 @@
 import { asError } from "../../../core/thrown.ts";
 import { EventLoopYield } from "../../../internal/util/event_loop_yield.ts";
 import { abortSignal, checkOptions, text } from "../../../internal/util/option_checks.ts";
-import { firstOf } from "../../../internal/util/timeouts.ts";
+import { raceAbort } from "../../../internal/util/timeouts.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { companionAdmin, linkOf } from "../../companion/admin.ts";
 import { type Reports, reportsOf } from "../../companion/workers/reports.ts";
@@ -62,7 +62,7 @@ export function hasCompanion(bq: BabelQueue): boolean {
 
 /** Waits for `promise`, but rejects with the signal's reason as soon as the signal aborts. */
 export function untilAborted<T>(promise: Promise<T>, signal: AbortSignal | undefined): Promise<T> {
-  return signal ? firstOf(promise, signal) : promise;
+  return signal ? raceAbort(promise, signal) : promise;
 }
 
 /**

@@ -5,7 +5,7 @@
  */
 
 import { systemClock } from "../../../core/clock.ts";
-import { firstOf } from "../../../transports/kit/mod.ts";
+import { combineSignals } from "../../../transports/kit/mod.ts";
 import { URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
 import { type Client, eventually, type Fixture, simulateWork } from "./fixture.ts";
@@ -63,7 +63,7 @@ export const restartTests: readonly SuiteTest[] = [
       client.bq.handle(URN, async (_, ctx) => {
         startedRuns++;
         if (startedRuns > 1) return;
-        const { signal, end: removeAbortListeners } = firstOf([unblock.signal, ctx.signal]);
+        const { signal, end: removeAbortListeners } = combineSignals([unblock.signal, ctx.signal]);
         await systemClock.sleep(MAX_BLOCK_MS, signal).finally(removeAbortListeners);
         throw new Error("the broker went away meanwhile");
       });

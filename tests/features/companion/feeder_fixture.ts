@@ -11,7 +11,7 @@ import { Feeder } from "../../../features/companion/fair/feeder.ts";
 import type { Link } from "../../../features/companion/link.ts";
 import { type AddResult, Line } from "../../../features/companion/fair/line.ts";
 import type { BabelQueue } from "@bq/core";
-import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
+import type { CompanionWorker } from "../../../runtime/delivery/worker_link.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 
 /** Fills a line, and creates the feeder of an idle worker that wants one message at a time. */

@@ -11,8 +11,8 @@ import {
   ConnectionError,
   type Credentials,
   type CredentialsOption,
-  firstOf,
   importClient,
+  raceAbort,
   rethrow,
   systemClock,
   type TlsOptions,
@@ -236,6 +236,6 @@ export async function closeGracefully(
   connection.on("connection_close", () => resolve());
   connection.on("disconnected", () => resolve());
   connection.close();
-  await firstOf(promise, signal, () => {});
+  await raceAbort(promise, signal, () => {});
   destroy();
 }

@@ -12,7 +12,7 @@
  * @module
  */
 
-import { BabelQueueError, type Clock, firstOf, withTimeout } from "@bq/core/transport";
+import { BabelQueueError, type Clock, raceAbort, withTimeout } from "@bq/core/transport";
 import type { AmqpContext, AmqpReceiver, AmqpSession } from "../client.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { brokerError, connectionError, isFull } from "../errors.ts";
@@ -124,7 +124,7 @@ export class Management {
         QUERY_TIMEOUT_MS,
         this.#clock,
         disconnected.signal,
-        (deadline) => firstOf(sendInOrder(session, replies, queries), deadline, throwUnanswered),
+        (deadline) => raceAbort(sendInOrder(session, replies, queries), deadline, throwUnanswered),
       );
     } finally {
       unwatchConnection();

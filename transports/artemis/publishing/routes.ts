@@ -6,10 +6,10 @@
 
 import {
   BabelQueueError,
-  firstOf,
   type Outgoing,
   type PublishOutcome,
   purposeOf,
+  raceAbort,
 } from "@bq/core/transport";
 import { toMessage } from "../message.ts";
 import { toUnconfirmedOutcome } from "../publisher.ts";
@@ -63,7 +63,7 @@ export function publish(
     case "putBack":
     case "import":
       // These must reach exactly this queue, so the target may be `address::queue`.
-      return firstOf(copyTargets.targetFor(queue), signal).then(
+      return raceAbort(copyTargets.targetFor(queue), signal).then(
         (target) => {
           if (!isReturning && mayBeTopic(target)) setup.firstPublishes.announce(target.name);
           const error = isReturning ? checkPutBack(target, amqpMessages) : undefined;

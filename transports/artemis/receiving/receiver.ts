@@ -8,7 +8,7 @@
  * @module
  */
 
-import { BoundedMap, type ConnectionError, firstOf } from "@bq/core/transport";
+import { BoundedMap, type ConnectionError, raceAbort } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
 import type { AmqpDelivery, AmqpReceiver, AmqpSession, Terminus } from "../client.ts";
@@ -246,7 +246,7 @@ export class Receiver {
       // Keep watching the connection until the broker confirms, because a loss also ends the wait.
       void this.#closed.promise.then(this.#unwatchConnection);
     }
-    await firstOf(this.#closed.promise, signal, () => {});
+    await raceAbort(this.#closed.promise, signal, () => {});
   }
 
   #onMessage(received: Received, native: AmqpDelivery): void {

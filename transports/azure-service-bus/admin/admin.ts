@@ -10,8 +10,8 @@
 import {
   BabelQueueError,
   type Fault,
-  firstOf,
   messageOf,
+  raceAbort,
   type TransportContext,
   withTimeout,
 } from "@bq/core/transport";
@@ -57,7 +57,7 @@ export async function* browse(
         .peekMessages(Math.min(remaining, MAX_MESSAGES_PER_PAGE), {
           fromSequenceNumber: asLong(nextSequence),
         });
-      page = await firstOf(peekRequest, ended);
+      page = await raceAbort(peekRequest, ended);
     } catch (error) {
       if (classifyError(error) !== "throttled" || throttleCount >= MAX_THROTTLE_RETRIES_PER_PAGE) {
         throw connectionError(`peek at '${entity}'`, error);
@@ -183,7 +183,7 @@ export function fetchDescription(
     const { endpoint, emulator, tokens } = namespaceOfClient(client);
     const url = managementUrl(endpoint, emulator, entity);
     const headers = {
-      authorization: await firstOf(authorizationHeader(tokens, url), signal),
+      authorization: await raceAbort(authorizationHeader(tokens, url), signal),
     };
     const response = await fetch(`${url}?api-version=2021-05${query}`, {
       headers,

@@ -12,7 +12,7 @@
  */
 
 import { nextTick } from "node:process";
-import { ConnectionError, firstOf, sleep } from "@bq/core/transport";
+import { ConnectionError, raceAbort, sleep } from "@bq/core/transport";
 import { type ReceivedMessage, type Receiver, receiverOptions } from "../client.ts";
 import { ANSWER_TIMEOUT_MS, childAbortController } from "../connection.ts";
 import { classifyError, describeError } from "../errors.ts";
@@ -122,7 +122,7 @@ class ReceiverLink {
     this.#linkAbort = childAbortController(setup.feedAbort.signal);
     const { signal } = this.#linkAbort;
     const attachResult = Promise.withResolvers<void>();
-    this.attached = firstOf(attachResult.promise, signal);
+    this.attached = raceAbort(attachResult.promise, signal);
     attachWithoutCredit(this.#receiver, signal, {
       attached: (link) => {
         this.#rheaLink = link;

@@ -6,7 +6,7 @@
  * @module
  */
 
-import { backOffMs, type Clock, firstOf } from "@bq/core/transport";
+import { backOffMs, type Clock, raceAbort } from "@bq/core/transport";
 import type { ReceivedMessage, Receiver } from "../client.ts";
 import { ANSWER_TIMEOUT_MS, type Connection } from "../connection.ts";
 import { classifyError } from "../errors.ts";
@@ -86,7 +86,7 @@ export async function sendDisposition(
       if (failureCount === 0 && route === "link") {
         return await settleWithSdk(receiver, message, disposition);
       }
-      return await firstOf(
+      return await raceAbort(
         settleWithSdk(receiver, byLockToken(receiver, message), disposition),
         signal,
       );

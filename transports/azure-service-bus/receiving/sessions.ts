@@ -11,7 +11,7 @@
  * @module
  */
 
-import { firstOf, sleep } from "@bq/core/transport";
+import { raceAbort, sleep } from "@bq/core/transport";
 import { type ReceivedMessage, receiverOptions, type SessionReceiver } from "../client.ts";
 import { classifyError } from "../errors.ts";
 import { closeReceiver, onSessionDetached } from "../internals.ts";
@@ -156,7 +156,7 @@ export class SessionFeed implements MessageFeed {
         this.#releaseSession(session);
         if (isLockLost) throw lockLostError();
         const { clock, allLocksLost } = this.#setup;
-        await sleep(clock, CLOSE_TIMEOUT_MS, firstOf(session.closed!, allLocksLost));
+        await sleep(clock, CLOSE_TIMEOUT_MS, raceAbort(session.closed!, allLocksLost));
       },
       forget: () => this.#releaseSession(session),
     });

@@ -9,9 +9,9 @@ import {
   BabelQueueError,
   callable,
   checkOptions,
+  combineSignals,
   ConnectionError,
   failedOutcome,
-  firstOf,
   isTooLargeError,
   markRefusal,
   messageOf,
@@ -20,6 +20,7 @@ import {
   permissionError,
   publishOnlyTransport,
   type PublishOutcome,
+  raceAbort,
   reconnectDelayMs,
   refusalOf,
   tooLargeOutcome,
@@ -92,7 +93,7 @@ export function serviceBusRest(
     warnOfTwoLogins(validOptions.credentials, namespace.urlCredentials, context);
     return (queue, messages, timeoutSignal) => {
       // `signal` aborts when either input does, and `removeListeners` detaches it from both.
-      const { signal, end: removeListeners } = firstOf([timeoutSignal, closeSignal]);
+      const { signal, end: removeListeners } = combineSignals([timeoutSignal, closeSignal]);
       return publish({ queue, options: validOptions, namespace, context, signal }, messages)
         .finally(removeListeners);
     };
@@ -188,7 +189,7 @@ async function sendWithRetries(
     let response: Response;
     let hasRequestStarted = false;
     try {
-      const token = await firstOf(authorizationHeader(provider, url), signal);
+      const token = await raceAbort(authorizationHeader(provider, url), signal);
       signal.throwIfAborted();
       hasRequestStarted = true;
       response = await client(`${url}/messages`, {

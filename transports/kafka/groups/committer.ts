@@ -9,7 +9,7 @@
  * @module
  */
 
-import { firstOf, type TransportContext, withTimeout } from "@bq/core/transport";
+import { raceAbort, type TransportContext, withTimeout } from "@bq/core/transport";
 import type { TopicPartition } from "../client.ts";
 import { textOf } from "../errors.ts";
 import type { Membership } from "./membership.ts";
@@ -71,7 +71,12 @@ export class Committer {
     this.#flushWaiters.push(resolve);
     this.wake();
     const committed = promise.then(() => true);
-    return await withTimeout(waitMs, clock, ended, (stop) => firstOf(committed, stop, () => false));
+    return await withTimeout(
+      waitMs,
+      clock,
+      ended,
+      (stop) => raceAbort(committed, stop, () => false),
+    );
   }
 
   /** Sends no commits until the member has rejoined, because its partitions may be reassigned. */

@@ -13,8 +13,9 @@ import {
   Batcher,
   type Clock,
   closedError,
+  combineSignals,
   ConnectionError,
-  firstOf,
+  raceAbort,
   Refusals,
   sleep,
   type TransportContext,
@@ -130,7 +131,7 @@ export class Membership {
   constructor(setup: MembershipSetup) {
     this.#setup = setup;
     this.#clock = setup.context.clock;
-    this.ended = firstOf([setup.ended, this.#leaveController.signal]).signal;
+    this.ended = combineSignals([setup.ended, this.#leaveController.signal]).signal;
     this.#refusals = new Refusals(this.#clock, REFUSAL_TIMEOUT_MS);
     const skippedOffsets = (batch: ReceivedBatch, offset: bigint): void => {
       if (setup.background) return setup.background.skippedOffsets();
@@ -249,7 +250,7 @@ export class Membership {
   /** Retries temporary errors, because a broker that has just started must load its groups. */
   async #joinWhenReady(signal: AbortSignal | undefined): Promise<void> {
     const { action } = this.#setup;
-    const { signal: stopSignal, end: stopListening } = firstOf([signal, this.ended]);
+    const { signal: stopSignal, end: stopListening } = combineSignals([signal, this.ended]);
     try {
       await whenReady(this.#clock, () => this.#joinOnce(), { signal: stopSignal });
       this.#hasEverJoined = true;
@@ -376,7 +377,7 @@ export class Membership {
     const clock = this.#clock;
     const signal = this.ended;
     if (isRebalanceError(error) && !signal.aborted) {
-      const waitForJoin = (timeout: AbortSignal) => firstOf(nextJoin, timeout, () => {});
+      const waitForJoin = (timeout: AbortSignal) => raceAbort(nextJoin, timeout, () => {});
       await withTimeout(REJOIN_WAIT_MS, clock, signal, waitForJoin);
     } else {
       await clock.sleep(COMMIT_RETRY_INTERVAL_MS, signal);

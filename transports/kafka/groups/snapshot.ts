@@ -5,7 +5,7 @@
  * @module
  */
 
-import { type Book, type Clock, firstOf, type Waiters } from "@bq/core/transport";
+import { type Book, type Clock, raceAbort, type Waiters } from "@bq/core/transport";
 import type { IncomingRecord } from "../client.ts";
 import { toConnectionError, whenReady } from "../errors.ts";
 import type { AssignmentCheck } from "./assignment_check.ts";
@@ -78,7 +78,7 @@ export class Snapshot {
     if (this.#endOffsets.size === 0) return true;
     const { book, buffer, clock, assignmentCheck } = this.#source;
     const pendingCheck = whenReady(clock, () => assignmentCheck.unassignedTopics());
-    const unassigned = await firstOf(pendingCheck, book.stopped, () => []).catch((error) => {
+    const unassigned = await raceAbort(pendingCheck, book.stopped, () => []).catch((error) => {
       throw toConnectionError(`receive from '${book.queue}'`, error);
     });
     if (unassigned?.length) throw this.#source.createUnassignedError();
@@ -86,7 +86,7 @@ export class Snapshot {
     const hasUnread = this.#finishedPartitions.size < this.#endOffsets.size;
     if (hasUnread && buffer.partitions.length === 0) {
       const expectsPartitions = assignmentCheck.expectsPartitions();
-      if (await firstOf(expectsPartitions, book.stopped, () => false)) return false;
+      if (await raceAbort(expectsPartitions, book.stopped, () => false)) return false;
     }
     // The member may have been given partitions during the checks.
     return this.appearsDone;

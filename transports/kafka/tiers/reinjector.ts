@@ -19,9 +19,9 @@ import {
   callable,
   checkOptions,
   type Clock,
-  firstOf,
   messageOf,
   type OptionCheck,
+  raceAbort,
   refuseOption,
   sleep,
   systemClock,
@@ -228,7 +228,7 @@ export class Reinjections {
       // The first wait gives a re-injector that starts together with the worker time to join.
       await context.clock.sleep(broker.sessionTimeoutMs, signal);
       if (signal.aborted) return;
-      const isServed = await firstOf(this.#isServed(queue), signal, () => undefined);
+      const isServed = await raceAbort(this.#isServed(queue), signal, () => undefined);
       if (wasServed && isServed === false) {
         context.emit({ type: "warning", code: "noReinjector", message });
       }
@@ -437,7 +437,7 @@ export class Reinjection {
         waitMs,
         clock,
         membership.ended,
-        (timeout) => firstOf(nextJoin, timeout, () => {}),
+        (timeout) => raceAbort(nextJoin, timeout, () => {}),
       );
     }
   }
@@ -445,7 +445,7 @@ export class Reinjection {
   async #waitForFailureOrStop(): Promise<void> {
     if (!this.#membership.joined) return;
     const failed = new Promise<void>((resolve) => this.#onConsumerFailed = resolve);
-    await firstOf(failed, this.#stopSignal, () => {});
+    await raceAbort(failed, this.#stopSignal, () => {});
   }
 
   #forwardAvailable(): void {
@@ -470,7 +470,7 @@ export class Reinjection {
     let writesWholeBatch = true;
     while (!this.#stopSignal.aborted && !batch.lost) {
       if (this.#pendingJoin !== undefined && writtenCount === committedCount) {
-        await firstOf(this.#pendingJoin, this.#stopSignal, () => {});
+        await raceAbort(this.#pendingJoin, this.#stopSignal, () => {});
         continue;
       }
       const finished = Promise.withResolvers<void>();

@@ -10,9 +10,9 @@
 import {
   type Clock,
   failedOutcome,
-  firstOf,
   type PublishOutcome,
   publishUnrefused,
+  raceAbort,
   sleep,
 } from "@bq/core/transport";
 import type { Admin } from "../clients/admin_api.ts";
@@ -62,7 +62,7 @@ async function readSubscriptions(
   queue: string,
   signal: AbortSignal | undefined,
 ): Promise<string[] | undefined> {
-  const lookup = firstOf(admin.subscriptionCounts(Topic.of(queue, options)), signal)
+  const lookup = raceAbort(admin.subscriptionCounts(Topic.of(queue, options)), signal)
     .catch(() => undefined);
   const counts = await sleep(clock, STATS_TIMEOUT_MS, lookup) ? await lookup : undefined;
   if (counts === undefined) return undefined;

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { askCredentials, ConnectionError, firstOf, unwrap } from "@bq/core/transport";
+import { askCredentials, ConnectionError, raceAbort, unwrap } from "@bq/core/transport";
 import {
   AbsentError,
   FORBIDDEN,
@@ -34,7 +34,7 @@ export async function getToken(
   signal: AbortSignal,
 ): Promise<string | undefined> {
   if (credentials === undefined) return undefined;
-  const { username, password } = await firstOf(askCredentials(credentials, signal), signal);
+  const { username, password } = await raceAbort(askCredentials(credentials, signal), signal);
   // Strip whitespace and quotes. A token that was read from a file ends with a line break.
   const token = unwrap(password);
   if (username === undefined && /^[!-~]+$/.test(token)) return token;

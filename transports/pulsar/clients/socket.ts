@@ -5,7 +5,7 @@
  * @module
  */
 
-import { asError, firstOf } from "@bq/core/transport";
+import { asError, combineSignals, raceAbort } from "@bq/core/transport";
 import type { Dial, Endpoint } from "../client.ts";
 import { StatusError } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
@@ -76,7 +76,7 @@ export class Socket implements Endpoint {
     }
     const socket = new Socket(createSocket(url, requestOptions(options, headerToken)), setup);
     try {
-      await firstOf(socket.#opened.promise, setup.signal);
+      await raceAbort(socket.#opened.promise, setup.signal);
     } catch (error) {
       socket.destroy();
       if (!DENO_HTTP2_ERROR.test(String(error))) throw error;
@@ -99,7 +99,7 @@ export class Socket implements Endpoint {
     setup: SocketSetup,
   ): Promise<Socket> {
     // Aborting the request also closes its socket, so `setup.signal` may cancel only the handshake.
-    const handshake = firstOf([setup.signal]);
+    const handshake = combineSignals([setup.signal]);
     const response: Response & { webSocket?: WebSocket & { accept(): void } } = await fetch(
       url.replace(/^ws/, "http"),
       { ...init, redirect: "manual", signal: handshake.signal },

@@ -17,9 +17,9 @@
 
 import {
   BoundedMap,
-  firstOf,
   markRefusal,
   messageOf,
+  raceAbort,
   sleep,
   type TransportContext,
 } from "@bq/core/transport";
@@ -104,7 +104,7 @@ export class SubscriptionChecks {
 
   /** Waits briefly for pending checks, for the sake of a program that publishes once and exits. */
   async close(signal: AbortSignal | undefined): Promise<void> {
-    const checksDone = firstOf(Promise.all(this.#pendingChecks), signal, () => []);
+    const checksDone = raceAbort(Promise.all(this.#pendingChecks), signal, () => []);
     await sleep(this.#context.clock, CLOSE_WAIT_MS, checksDone);
     this.#aborter.abort();
   }

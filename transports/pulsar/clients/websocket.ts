@@ -11,9 +11,9 @@
 
 import {
   type Clock,
-  firstOf,
   messageOf,
   Once,
+  raceAbort,
   toHex,
   type TransportContext,
 } from "@bq/core/transport";
@@ -271,7 +271,7 @@ class WebSocketConsumer implements Consumer {
 
   roundTrip(): Promise<void> {
     const answer = new Promise<void>((resolve) => this.#ping(resolve));
-    return firstOf(answer, this.closed, () => {});
+    return raceAbort(answer, this.closed, () => {});
   }
 
   permit(count: number): void {

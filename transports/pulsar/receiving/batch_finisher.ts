@@ -9,7 +9,7 @@
  * @module
  */
 
-import { type Clock, firstOf, type PublishOutcome, sleep, withTimeout } from "@bq/core/transport";
+import { type Clock, type PublishOutcome, raceAbort, sleep, withTimeout } from "@bq/core/transport";
 import type { Batches } from "./batches.ts";
 import type { Consumer } from "../client.ts";
 import type { Connection } from "../connection.ts";
@@ -85,7 +85,7 @@ export class BatchFinisher {
       if (missingPermits > 0) consumer.permit(missingPermits);
       let isQuiet = true;
       const arrivalRecorded = arrival.then(() => void (isQuiet = false));
-      await sleep(this.#clock, QUIET_TIMEOUT_MS, firstOf(arrivalRecorded, signal, () => {}));
+      await sleep(this.#clock, QUIET_TIMEOUT_MS, raceAbort(arrivalRecorded, signal, () => {}));
       if (isQuiet) return this.#batches.expectNoMore();
     }
   }

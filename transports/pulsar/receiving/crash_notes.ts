@@ -28,7 +28,14 @@
  * @module
  */
 
-import { firstOf, messageOf, Once, sleep, toHex, type TransportContext } from "@bq/core/transport";
+import {
+  messageOf,
+  Once,
+  raceAbort,
+  sleep,
+  toHex,
+  type TransportContext,
+} from "@bq/core/transport";
 import { Admin } from "../clients/admin_api.ts";
 import type { ExpiryWarnings } from "../clients/expiry_warnings.ts";
 import { isUnsupported } from "../errors.ts";
@@ -164,7 +171,7 @@ export class CrashNotes {
   /** Waits for a pending removal of this transport's names, and warns if a name may remain. */
   async close(signal: AbortSignal | undefined): Promise<void> {
     if (this.#mayHaveStoredName) {
-      const removed = firstOf(this.#lastSync, signal, () => {});
+      const removed = raceAbort(this.#lastSync, signal, () => {});
       await sleep(this.#context.clock, SLOW_LEAVE_TIMEOUT_MS, removed);
     }
     this.#closed.abort(new Error("the transport is closed"));

@@ -17,7 +17,7 @@
  * @module
  */
 
-import { type Clock, firstOf, type PublishOutcome } from "@bq/core/transport";
+import { type Clock, type PublishOutcome, raceAbort } from "@bq/core/transport";
 import type { PulsarReceived } from "../message.ts";
 import type { ReceiveBuffer } from "./receive_buffer.ts";
 
@@ -131,7 +131,7 @@ export class HandOver {
     }
     // If counting fails, hand over anyway. It is better for the messages to move to the end of the
     // topic than to wait here for the slowest handler.
-    const readyCount = await firstOf(countReady(), signal).catch(() => 0);
+    const readyCount = await raceAbort(countReady(), signal).catch(() => 0);
     return readyCount <= MAX_SHORT_BACKLOG && isSurplusStuck();
   }
 

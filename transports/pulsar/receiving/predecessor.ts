@@ -8,7 +8,7 @@
  * @module
  */
 
-import { type Book, firstOf, withTimeout } from "@bq/core/transport";
+import { type Book, raceAbort, withTimeout } from "@bq/core/transport";
 import type { Admin } from "../clients/admin_api.ts";
 import type { Topic } from "../connecting/topics.ts";
 import type { Connections } from "../connection.ts";
@@ -45,7 +45,7 @@ export async function awaitPredecessor(
     return state?.consumers.some((consumer) => consumer.startsWith(namePrefix)) ?? false;
   };
   const pollUntilGone = async (signal: AbortSignal): Promise<void> => {
-    while (!signal.aborted && await firstOf(isStillConnected(), signal)) {
+    while (!signal.aborted && await raceAbort(isStillConnected(), signal)) {
       await clock.sleep(PREDECESSOR_POLL_MS, signal);
     }
   };

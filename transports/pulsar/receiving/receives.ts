@@ -10,7 +10,7 @@
  * @module
  */
 
-import { type Book, type Clock, type Delivery, firstOf } from "@bq/core/transport";
+import { type Book, type Clock, type Delivery, raceAbort } from "@bq/core/transport";
 import type { Consumer } from "../client.ts";
 import type { Connection, Connections } from "../connection.ts";
 import { connectionError } from "../errors.ts";
@@ -135,7 +135,7 @@ export class Receives {
     const wanted = Math.min(max, this.#remainingInSnapshot);
     if (wanted <= 0) return [];
     const consumer = this.#connection.current ??
-      await firstOf(this.#connection.open(), stopped, () => undefined);
+      await raceAbort(this.#connection.open(), stopped, () => undefined);
     if (consumer === undefined || stopped.aborted) return [];
     const bufferedDeliveries = this.#buffer.take(wanted);
     if (bufferedDeliveries.length === 0) {
@@ -173,7 +173,7 @@ export class Receives {
       const hasSkipped = skippedBefore < this.#skippedCount;
       const isFirstEmptyWait = this.#arrivalsAtLastEmptyWait !== arrivalCount;
       const mustWaitAgain = hasSkipped || (isFirstEmptyWait &&
-        await firstOf(consumer.unstall?.() ?? Promise.resolve(false), stopped, () => false));
+        await raceAbort(consumer.unstall?.() ?? Promise.resolve(false), stopped, () => false));
       if (!mayKeepWaiting()) return [];
       if (consumer !== this.#connection.current) {
         throw connectionError(this.#setup.action, new Error("the consumer was disconnected"));

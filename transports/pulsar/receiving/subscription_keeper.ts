@@ -5,7 +5,7 @@
  * @module
  */
 
-import { firstOf, type PublishOutcome, sleep } from "@bq/core/transport";
+import { type PublishOutcome, raceAbort, sleep } from "@bq/core/transport";
 import type { Admin } from "../clients/admin_api.ts";
 import type { Connections } from "../connection.ts";
 import { CONFLICT, FORBIDDEN, isUnsupported, statusOf } from "../errors.ts";
@@ -66,12 +66,12 @@ export class SubscriptionKeeper {
     message: PulsarOutgoing,
     signal: AbortSignal | undefined,
   ): Promise<readonly PublishOutcome[]> {
-    await firstOf(this.ensureSubscription(queue), signal);
+    await raceAbort(this.ensureSubscription(queue), signal);
     if (this.#forbiddenQueues.has(queue)) publisher.subscriptionChecks.makeStrict(queue);
     else publisher.subscriptionChecks.skip(queue);
     const outcomes = await publisher.publish(queue, [message], signal);
     if (outcomes[0]?.status === "confirmed") {
-      await firstOf(this.#restoreSubscriptionIfDeleted(queue), signal);
+      await raceAbort(this.#restoreSubscriptionIfDeleted(queue), signal);
     }
     return outcomes;
   }
@@ -146,7 +146,7 @@ export class SubscriptionKeeper {
       () => {},
     );
     try {
-      await firstOf(connection.open(), this.#subscriptionEnded);
+      await raceAbort(connection.open(), this.#subscriptionEnded);
     } catch (error) {
       // A conflict with another consumer proves that the subscription exists.
       if (statusOf(error) === CONFLICT) return;

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { asError, type Clock, ConnectionError, firstOf, sleep } from "@bq/core/transport";
+import { asError, type Clock, combineSignals, ConnectionError, sleep } from "@bq/core/transport";
 import type { RabbitConnection } from "../client.ts";
 import { connectionError, isRefusedLogin } from "../errors.ts";
 import { formatNodeAddress, type Node } from "../options.ts";
@@ -75,7 +75,7 @@ export class Nodes {
     const timedOut = new AbortController();
     const done = new AbortController();
     void sleep(clock, timeoutMs, done.signal).then(() => done.signal.aborted || timedOut.abort());
-    const { signal, end: detachSignal } = firstOf([callerSignal, timedOut.signal]);
+    const { signal, end: detachSignal } = combineSignals([callerSignal, timedOut.signal]);
     try {
       return await dial(node, signal);
     } catch (error) {

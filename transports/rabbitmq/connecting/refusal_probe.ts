@@ -11,7 +11,7 @@
  * @module
  */
 
-import { firstOf } from "@bq/core/transport";
+import { raceAbort } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { connect, isIP, type Socket } from "node:net";
 import { connect as connectTls } from "node:tls";
@@ -108,7 +108,7 @@ export async function probeRefusal(
       else return resolve(payload.readUInt32BE(0) === CLOSE ? readReason(payload) : undefined);
     }
   });
-  return await firstOf(promise, signal, () => undefined).finally(() => socket.destroy());
+  return await raceAbort(promise, signal, () => undefined).finally(() => socket.destroy());
 }
 
 /** Reads a `connection.close`: after the method come a 2-byte code, a length byte and the text. */

@@ -14,9 +14,10 @@
 
 import {
   askCredentials,
+  combineSignals,
   type CredentialsOption,
-  firstOf,
   messageOf,
+  raceAbort,
   sleep,
   type TransportContext,
   withTimeout,
@@ -59,7 +60,7 @@ export async function renewToken(
 
   const disconnected = new AbortController();
   connection.on("close", () => disconnected.abort());
-  const { signal, end: detachSignal } = firstOf([closed, disconnected.signal]);
+  const { signal, end: detachSignal } = combineSignals([closed, disconnected.signal]);
 
   const renew = async (): Promise<void> => {
     const { password: token } = await withTimeout(
@@ -77,7 +78,7 @@ export async function renewToken(
     // If `credentials` caches its token, it returns the same one until shortly before the expiry.
     if (nextExpiryMs <= expiresAtMs || signal.aborted) return;
     // This has no timeout, because the broker does not reply during a memory or disk alarm.
-    await firstOf(connection.updateSecret(Buffer.from(token), "token renewal"), signal);
+    await raceAbort(connection.updateSecret(Buffer.from(token), "token renewal"), signal);
     expiresAtMs = nextExpiryMs;
   };
 

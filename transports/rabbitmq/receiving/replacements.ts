@@ -11,10 +11,11 @@ import {
   backOffMs,
   type Book,
   type BookEntry,
-  firstOf,
+  combineSignals,
   isTooLargeError,
   Once,
   type PublishOutcome,
+  raceAbort,
   type Settlement,
   type SettleResult,
   sleep,
@@ -125,7 +126,7 @@ export class Replacements {
       this.#pendingReplacements.set(arrived, pending);
     }
     const { copy, abortController } = pending;
-    const outcome = await firstOf(pending.outcome, deadline, () => {
+    const outcome = await raceAbort(pending.outcome, deadline, () => {
       // If an unresponsive delay queue is to blame, the next try starts over with another one.
       if (this.#setup.replacementPublisher.avoidDelayQueueOf(copy)) {
         this.#pendingReplacements.delete(arrived);
@@ -203,7 +204,7 @@ export class Replacements {
     deadline: AbortSignal,
   ): Promise<PublishOutcome> {
     const { window } = this.#setup.replacementPublisher;
-    const { signal, end } = firstOf([deadline, arrived.consumerChannel.dead]);
+    const { signal, end } = combineSignals([deadline, arrived.consumerChannel.dead]);
     this.#ownCopies?.recordPublish(copy);
     const [outcome] = await window.publish(copy.place.queue, [copy], signal).finally(end);
     return outcome!;

@@ -13,9 +13,9 @@
  */
 
 import {
-  firstOf,
   messageOf,
   Once,
+  raceAbort,
   sleep,
   type TransportContext,
   withTimeout,
@@ -88,7 +88,9 @@ export class Sentinels {
    */
   async master(signal: AbortSignal, leave?: (cause: Error) => void): Promise<Address> {
     for (;;) {
-      if (this.#pendingFailover !== undefined) await firstOf(this.#pendingFailover.promise, signal);
+      if (this.#pendingFailover !== undefined) {
+        await raceAbort(this.#pendingFailover.promise, signal);
+      }
       const address = await this.#queryMaster(signal);
       if (address === undefined) continue;
       if (leave === undefined) return address;
@@ -222,7 +224,7 @@ export class Sentinels {
     if (channel === BEGIN_EVENT) {
       const failover = Promise.withResolvers<void>();
       this.#pendingFailover = failover;
-      const finishedOrClosed = firstOf(failover.promise, closed, () => {});
+      const finishedOrClosed = raceAbort(failover.promise, closed, () => {});
       void sleep(clock, FAILOVER_TIMEOUT_MS, finishedOrClosed).then(() => {
         if (this.#pendingFailover === failover) this.#pendingFailover = undefined;
         failover.resolve();

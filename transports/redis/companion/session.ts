@@ -8,11 +8,12 @@
 import {
   asError,
   BabelQueueError,
+  combineSignals,
   ConnectionError,
-  firstOf,
   markFull,
   messageOf,
   PublishUncertainError,
+  raceAbort,
   sleep,
   systemClock,
   systemRandom,
@@ -62,7 +63,10 @@ export class Session {
    *   applied.
    */
   async run(call: ScriptCall, signal: AbortSignal, kind: CallKind): Promise<RedisReply> {
-    const { signal: callSignal, end: detachSignals } = firstOf([signal, this.#closing.signal]);
+    const { signal: callSignal, end: detachSignals } = combineSignals([
+      signal,
+      this.#closing.signal,
+    ]);
     const isWrite = kind !== "ordinary";
     // Once true, no later error proves that the write failed.
     let mayBeApplied = false;
@@ -81,7 +85,7 @@ export class Session {
               callSignal.throwIfAborted();
               return connection.run(call);
             });
-          return await firstOf(reply, callSignal, () => {
+          return await raceAbort(reply, callSignal, () => {
             throw new Error("the server did not respond");
           });
         } catch (error) {
@@ -117,7 +121,7 @@ export class Session {
 
   async info(section: string, signal: AbortSignal): Promise<string> {
     const connection = await this.#waitForConnection(signal, undefined);
-    return replyText(await firstOf(connection.call(["INFO", section], this.#routingKey), signal));
+    return replyText(await raceAbort(connection.call(["INFO", section], this.#routingKey), signal));
   }
 
   /** Rejects pending calls and closes the connection. */
@@ -131,7 +135,7 @@ export class Session {
   async #waitForConnection(signal: AbortSignal, lastRefusal: unknown): Promise<BrokerConnection> {
     while (this.#connection === undefined && !signal.aborted) {
       this.#pendingOpen ??= this.#open();
-      await firstOf(this.#pendingOpen, signal, () => {});
+      await raceAbort(this.#pendingOpen, signal, () => {});
       if (this.#openError === undefined) continue;
       if (!isRetryable(this.#openError)) throw this.#openError;
       await sleep(systemClock, RETRY_DELAY_MS, signal);

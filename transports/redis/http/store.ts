@@ -8,10 +8,10 @@
 import {
   backOffMs,
   ConnectionError,
-  firstOf,
   markFull,
   messageOf,
   PublishUncertainError,
+  raceAbort,
   sleep,
   systemClock,
   systemRandom,
@@ -74,7 +74,7 @@ export class HttpCompanionStore extends ScriptStore {
   }
 
   async #sendOnce(call: ScriptCall, signal: AbortSignal): Promise<RedisReply> {
-    const token = await firstOf(this.#getToken(signal), signal, () => {
+    const token = await raceAbort(this.#getToken(signal), signal, () => {
       throw new UnsentError("the 'credentials' function did not return in time");
     });
     const response = await post(

@@ -8,7 +8,7 @@
 import {
   asError,
   type Book,
-  firstOf,
+  raceAbort,
   reconnectDelayMs,
   sleep,
   SupervisedConnection,
@@ -89,8 +89,8 @@ export class BlockingConnection {
   async connect(ms: number, signal: AbortSignal): Promise<void> {
     if (!this.#hasStarted) this.#supervisor.start();
     this.#hasStarted = true;
-    await sleep(this.#setup.context.clock, ms, firstOf(this.#nextInterrupt(), signal));
-    // Resolve the interrupt promise, so that `firstOf` removes its listener from `signal`.
+    await sleep(this.#setup.context.clock, ms, raceAbort(this.#nextInterrupt(), signal));
+    // Resolve the interrupt promise, so that `raceAbort` removes its listener from `signal`.
     this.#interruptWait();
   }
 

@@ -9,9 +9,9 @@ import {
   type Book,
   type Clock,
   ConnectionError,
-  firstOf,
   markFull,
   messageOf,
+  raceAbort,
   type Settlement,
   type SettleResult,
   SettleWriteError,
@@ -114,7 +114,7 @@ export class Settler {
     let sizeLimitMessage: string | undefined;
     try {
       if (recordBytes > MIN_SIZE_LIMIT_BYTES) {
-        sizeLimitMessage = await firstOf(findExceededLimit(connection, recordBytes), book.ended);
+        sizeLimitMessage = await raceAbort(findExceededLimit(connection, recordBytes), book.ended);
       }
       if (sizeLimitMessage !== undefined) throw new Error(sizeLimitMessage);
       return await send().catch((error) => this.#retry(lease, send, error, /* writesCopy */ true));
@@ -137,7 +137,7 @@ export class Settler {
   /** Sends a command outside any batch. It replies 1, or 0 if the reservation was already gone. */
   async #sendUnbatched(command: Command): Promise<SettleResult> {
     const { connection, book } = this.#setup;
-    const reply = await firstOf(connection.send(command), book.ended);
+    const reply = await raceAbort(connection.send(command), book.ended);
     return Number(reply) === 1 ? "settled" : "expired";
   }
 

@@ -16,10 +16,10 @@
 import {
   ConnectionError,
   type Delivery,
-  firstOf,
   messageOf,
   Once,
   type PublishOutcome,
+  raceAbort,
 } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
 import { isDenied, isExistingQueue, isMissingQueue } from "../errors.ts";
@@ -89,7 +89,7 @@ export class DeadLetters {
 
     this.#targets.delete(route);
     try {
-      const provided = await firstOf(this.#provideQueueOnce(letter, isMissing), signal);
+      const provided = await raceAbort(this.#provideQueueOnce(letter, isMissing), signal);
       if (provided === undefined) return { queue, outcome };
       queue = provided;
       outcome = await send(queue);

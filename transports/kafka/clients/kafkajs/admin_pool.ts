@@ -4,7 +4,7 @@
  * @module
  */
 
-import { type Clock, closedError, firstOf, systemClock, withTimeout } from "@bq/core/transport";
+import { type Clock, closedError, raceAbort, systemClock, withTimeout } from "@bq/core/transport";
 import type { PartitionCommit } from "../../client.ts";
 import type { KafkajsAdmin, KafkajsLike } from "./types.ts";
 import { isUnknownTopic, NotYetError } from "../../errors.ts";
@@ -78,7 +78,7 @@ export class AdminPool {
     if (idleClient !== undefined) this.#disconnect(idleClient);
     const inFlight = new Map(this.#busy);
     const allFinished = Promise.all(inFlight.values());
-    const waitForRequests = (timeout: AbortSignal) => firstOf(allFinished, timeout, () => {});
+    const waitForRequests = (timeout: AbortSignal) => raceAbort(allFinished, timeout, () => {});
     await withTimeout(CLOSE_TIMEOUT_MS, this.#clock, signal, waitForRequests);
     for (const admin of inFlight.keys()) {
       const wasBusy = this.#busy.delete(admin);

@@ -16,7 +16,7 @@
  * @module
  */
 
-import { closedError, firstOf, type SignalOptions } from "@bq/core/transport";
+import { closedError, raceAbort, type SignalOptions } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import type {
   ConsumerSetup,
@@ -358,7 +358,7 @@ export class Kafkajs implements KafkaClient {
     this.#currentWriter = undefined;
     if (writer !== undefined) this.#disconnect(writer.producer);
     const disconnected = Promise.allSettled([this.#admins.close(signal), ...this.#disconnects]);
-    await firstOf(disconnected, signal, () => {});
+    await raceAbort(disconnected, signal, () => {});
     this.#session.end();
   }
 

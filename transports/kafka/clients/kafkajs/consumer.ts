@@ -13,7 +13,7 @@
  * @module
  */
 
-import { firstOf, isBytes, sleep, withTimeout } from "@bq/core/transport";
+import { combineSignals, isBytes, raceAbort, sleep, withTimeout } from "@bq/core/transport";
 import type {
   ConsumerSetup,
   IncomingRecord,
@@ -234,7 +234,7 @@ export class KafkajsMember implements KafkaConsumer {
    */
   async #runWatchdog(): Promise<void> {
     // Nobody calls `stop` while `start` hangs, so closing the client must also stop the watchdog.
-    const { signal: stopSignal, end: stopListening } = firstOf([
+    const { signal: stopSignal, end: stopListening } = combineSignals([
       this.#lifetime.signal,
       this.#clientClosed,
     ]);
@@ -318,7 +318,7 @@ export class KafkajsMember implements KafkaConsumer {
     if (roomAvailable === undefined) return;
     const bufferWaitMs = Math.max(MIN_BUFFER_WAIT_MS, Math.min(records.length, maxWaitMs));
     const waitForRoom = (timeout: AbortSignal) =>
-      firstOf(roomAvailable.then(() => true), timeout, () => false);
+      raceAbort(roomAvailable.then(() => true), timeout, () => false);
     const hasRoom = await withTimeout(bufferWaitMs, clock, this.#lifetime.signal, waitForRoom);
     if (!hasRoom && !this.#hasEnded) this.#pause({ topic, partition }, roomAvailable);
   }
@@ -440,7 +440,7 @@ async function watchLiveness(
     fault ??= reason;
     faultFound.abort();
   };
-  const watchEnded = firstOf([stopSignal, faultFound.signal]);
+  const watchEnded = combineSignals([stopSignal, faultFound.signal]);
 
   // These two track the last sign that the consumer is in the group or is joining it.
   let silentSteps = 0;

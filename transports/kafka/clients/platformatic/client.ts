@@ -7,7 +7,7 @@
 
 import {
   closedError,
-  firstOf,
+  raceAbort,
   refuseOption,
   type SignalOptions,
   systemClock,
@@ -429,7 +429,7 @@ class Platformatic implements KafkaClient {
       }
       await Promise.all(this.#pendingCloses);
     };
-    await firstOf(closeGracefully(), signal, () => {});
+    await raceAbort(closeGracefully(), signal, () => {});
     this.#clients.destroy();
   }
 

@@ -6,7 +6,7 @@
  * @module
  */
 
-import { firstOf } from "@bq/core/transport";
+import { raceAbort } from "@bq/core/transport";
 import type { KafkajsCluster } from "../cluster.ts";
 import { ClosedError } from "../sockets.ts";
 import type { Broker, InnerCluster, Retrier } from "./shapes.ts";
@@ -46,7 +46,7 @@ export function connectUntil(
     const broker = createBroker(options);
     const connectBroker = broker.connect.bind(broker);
     broker.connect = () =>
-      firstOf(connectBroker(), closed, () => {
+      raceAbort(connectBroker(), closed, () => {
         destroyBroker(broker);
         // A login whose connection broke may never release the broker's connect lock.
         broker.lock?.release();

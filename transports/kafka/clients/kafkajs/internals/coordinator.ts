@@ -14,7 +14,7 @@
  * @module
  */
 
-import { type Clock, firstOf } from "@bq/core/transport";
+import { type Clock, raceAbort } from "@bq/core/transport";
 import { isUnknownTopic, textOf } from "../../../errors.ts";
 import type { KafkajsCluster } from "../cluster.ts";
 
@@ -172,7 +172,7 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
     const { ended } = this.#setup;
     ended.throwIfAborted();
     this.#pendingLookup ??= this.#resolveNode().finally(() => this.#pendingLookup = undefined);
-    return await firstOf(this.#pendingLookup, ended);
+    return await raceAbort(this.#pendingLookup, ended);
   }
 
   async #resolveNode(): Promise<CoordinatorNode> {

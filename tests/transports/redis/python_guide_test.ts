@@ -11,7 +11,7 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import process from "node:process";
 import { BabelQueue } from "@bq/core";
-import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
+import { AesGcmCipher, type Cipher, gdpr, keyRing } from "@bq/core/gdpr";
 import { mapProvider } from "@bq/core/schema";
 import { redrive } from "@bq/core/redrive";
 import { redis } from "@bq/redis";
@@ -19,6 +19,7 @@ import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mo
 import { eventually, test } from "../../fixtures/harness.ts";
 import { codeOfExample, codeOfGuide } from "../../fixtures/interop/manual.ts";
 import { absentPython, python } from "../../fixtures/interop/python.ts";
+import { withTracedClient } from "../../otel/traced.ts";
 
 const ignore = await absentRedis({ own: true }) || await absentPython();
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
@@ -58,38 +59,87 @@ test(
   { ignore },
 );
 
-test(
-  "the guide's Python worker decrypts a field",
-  async () => {
-    const { url } = broker();
-    const urn = "urn:babel:users:created";
-    const key = btoa("k".repeat(32));
-    const code = codeOfExample("decrypt_field.py")
-      .replace(/redis:\/\/[^"]+/, url);
-    const env = {
-      ...process.env,
-      PYTHONPATH: await python("rooms"),
-      PYTHONUTF8: "1",
-      QUEUE_KEY: key,
-    };
-    const service = spawn("python3", ["-B", "-u", "-c", code], {
-      env,
-      stdio: ["ignore", "pipe", "ignore"],
-    });
-    const exited = once(service, "close");
-    let output = "";
-    service.stdout.setEncoding("utf8").on("data", (chunk) => output += chunk);
-    const schemas = mapProvider({ [urn]: { properties: { email: { "x-gdpr-sensitive": true } } } });
-    const bq = new BabelQueue(redis(url), { queue: "users" });
-    bq.use(gdpr({ schemas, cipher: new AesGcmCipher(key) }));
-    try {
-      await bq.publish(urn, { id: 7, email: "zoë@example.com" });
-      await eventually(() => assert.equal(output, "zoë@example.com\n"), { timeoutMs: 60_000 });
-    } finally {
+const USER_CREATED = "urn:babel:users:created";
+const USER_SCHEMAS = mapProvider({
+  [USER_CREATED]: { properties: { email: { "x-gdpr-sensitive": true } } },
+});
+
+/** Starts the example service with the given keys. `lines` returns what it has printed. */
+async function startDecryptingService(keys: Record<string, string>) {
+  const code = codeOfExample("decrypt_field.py").replace(/redis:\/\/[^"]+/, broker().url);
+  const env = { ...process.env, PYTHONPATH: await python("rooms"), PYTHONUTF8: "1", ...keys };
+  const service = spawn("python3", ["-B", "-u", "-c", code], {
+    env,
+    stdio: ["ignore", "pipe", "ignore"],
+  });
+  const exited = once(service, "close");
+  let output = "";
+  service.stdout.setEncoding("utf8").on("data", (chunk) => output += chunk);
+  return {
+    lines: () => output.split("\n").slice(0, -1),
+    async [Symbol.asyncDispose]() {
       service.kill("SIGKILL");
       await exited;
-      await bq.close();
-    }
+    },
+  };
+}
+
+test(
+  "the guide's Python service decrypts through a key rotation, and continues each trace",
+  async () => {
+    const keys = { old: btoa("o".repeat(32)), new: btoa("n".repeat(32)) };
+    let cipher: Cipher = new AesGcmCipher(keys.old);
+    const client = { transport: redis(broker().url), queue: "audit" };
+    await withTracedClient(
+      async ({ bq, spansNamed }) => {
+        bq.use(gdpr({
+          schemas: USER_SCHEMAS,
+          cipher: {
+            encrypt: (text) => cipher.encrypt(text),
+            decrypt: (text) => cipher.decrypt(text),
+          },
+        }));
+        const answers: unknown[] = [];
+        bq.handle("urn:babel:users:welcomed", (data) => void answers.push(data));
+        const publishUser = (id: number) =>
+          bq.publish(USER_CREATED, { id, email: `zoë${id}@example.com` }, { queue: "users" });
+        const waitUntilHandled = (count: number) =>
+          eventually(async () => {
+            assert.equal((await bq.size("audit")).ready, count);
+            assert.equal((await bq.size("users")).inFlight, 0);
+          }, { timeoutMs: 60_000 });
+
+        {
+          await using service = await startDecryptingService({ QUEUE_KEY: keys.old });
+          await publishUser(1);
+          await waitUntilHandled(1);
+          await eventually(() => assert.deepEqual(service.lines(), ["zoë1@example.com"]));
+        }
+
+        // User 2 is still queued, under the old key, when the new key takes over.
+        await publishUser(2);
+        cipher = keyRing({ current: "new", keys });
+        await publishUser(3);
+        await using service = await startDecryptingService({
+          QUEUE_KEY: keys.new,
+          OLD_QUEUE_KEYS: keys.old,
+        });
+        await waitUntilHandled(3);
+        await eventually(() =>
+          assert.deepEqual(service.lines(), ["zoë2@example.com", "zoë3@example.com"])
+        );
+
+        await bq.consume({ maxMessages: 3, waitMs: 60_000 });
+        assert.deepEqual(answers, [{ id: 1 }, { id: 2 }, { id: 3 }]);
+        assert.equal((await bq.size("users.dlq")).ready, 0);
+        const traceIdsOf = (name: string) =>
+          spansNamed(name).map((span) => span.spanContext().traceId);
+        assert.equal(new Set(traceIdsOf("send users")).size, 3);
+        assert.deepEqual(traceIdsOf("process audit"), traceIdsOf("send users"));
+      },
+      { contract: "1.9" },
+      client,
+    );
   },
   { ignore: ignore || await absentPython("rooms") },
 );

@@ -6,7 +6,7 @@
 
 import { orUndefined } from "../../core/thrown.ts";
 import { choicesOf } from "../delivery/choices.ts";
-import { BATCH_WAIT_SHARE } from "../flow/backlog.ts";
+import { BATCH_WAIT_SHARE } from "../flow/batches.ts";
 import type { WarningCode } from "../api/events.ts";
 import type { ResolvedOptions } from "../api/options.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";

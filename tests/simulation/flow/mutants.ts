@@ -74,8 +74,8 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
   },
   {
     name: "starts a whole batch as a probe",
-    file: "runtime/flow/backlog.ts",
-    symbol: "Backlog.#admitOrPutBack",
+    file: "runtime/flow/admission.ts",
+    symbol: "Admission.#admitOrPutBack",
     text: `probing ? 1`,
     instead: `probing ? 9`,
     seed: 8,
@@ -98,8 +98,8 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
   },
   {
     name: "does not count a start in its rate limit",
-    file: "runtime/flow/backlog.ts",
-    symbol: "Backlog.#startAllowed",
+    file: "runtime/flow/admission.ts",
+    symbol: "Admission.#startAllowed",
     text: `limits?.reserve(membersToStart);`,
     instead: ``,
     seed: 7,
@@ -138,8 +138,8 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
   },
   {
     name: "fills a batch beyond maxSize",
-    file: "runtime/flow/backlog.ts",
-    symbol: "Backlog.#fillBatch",
+    file: "runtime/flow/batches.ts",
+    symbol: "Batches.addMember",
     text: `route.maxSize`,
     instead: `route.maxSize + 1`,
     seed: 4,

@@ -38,8 +38,8 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   },
   {
     name: "RabbitMQ: waits for a batch to fill beyond the broker's timeout",
-    file: "runtime/flow/backlog.ts",
-    symbol: "Backlog.#openBatch",
+    file: "runtime/flow/batches.ts",
+    symbol: "Batches.create",
     text: `this.#env.choices.maxWaitMs`,
     instead: `Infinity`,
     killedBy: "tests/runtime/traits/consumer_timeout_test.ts",

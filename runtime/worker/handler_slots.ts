@@ -5,12 +5,15 @@
  * `start` takes a slot, decodes the message, sets the timeout and calls the plugins and the
  * handler. Then one of these follows:
  *
- * - The run has an _outcome_, such as handled or failed. `finish` frees the slot, and passes the
+ * - The run has an _outcome_, such as handled or failed. `#finish` frees the slot, and passes the
  *   outcome on to be settled with the broker. If the message has failed for good, its handler's
  *   `onFinalFailure` _hook_ first gets a run of its own.
  * - The run meets an obstacle that is not the message's fault, such as a database outage. `Reruns`
  *   keeps the delivery for a _rerun_, which unlike a retry stays in the worker and uses no attempt.
  * - A timeout or a shutdown _abandons_ the run. The handler may go on, but its result is ignored.
+ *
+ * `SlotLedger` takes and frees the slots, and `FailureHooks` runs the hooks. Any event's listener may
+ * stop the worker, which ends its runs. So `run.hasEnded` must be checked after an event or a wait.
  *
  * Three other parts are involved:
  *
@@ -25,48 +28,41 @@
  */
 
 import { HandlerTimeoutError } from "../../core/errors.ts";
-import { asError, codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import { createContextGuard } from "../../internal/util/async_context.ts";
 import { callAsPromise } from "../../internal/util/timeouts.ts";
-import type { Subscription } from "../../transports/kit/transport.ts";
-import { ActiveDelivery, type FinalFailure } from "../delivery/active_delivery.ts";
+import { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { BatchCall, type BatchOwner } from "../delivery/batch_call.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
-import type { HandlerContext, LastWrite, WaitingJob, WaitingJobs } from "../api/context.ts";
+import type { HandlerContext, LastWrite, WaitingJobs } from "../api/context.ts";
 import { SKIPPED } from "../delivery/worker_link.ts";
 import { thrownOutcome } from "../delivery/decide.ts";
 import type { Outcome } from "../delivery/decision.ts";
 import { type Dispatch, examine } from "../delivery/examine.ts";
-import { mayRiskHook } from "../isolation/verdict.ts";
-import { callHook, finalFailureOf, HOOK_TIMEOUT_MS } from "../delivery/final_failure.ts";
 import { toDependencyError, toPartialOutage } from "../delivery/outage.ts";
 import { runHandler, type RunOwner, type SlotControls } from "../delivery/handler.ts";
-import { LimitedError } from "../delivery/limited_error.ts";
 import type { ChargePoint } from "../delivery/waits.ts";
-import { Run } from "../delivery/run.ts";
+import type { Run } from "../delivery/run.ts";
 import { Reruns } from "./reruns.ts";
 import type { HandlerSlotsDeps } from "./slots_parts.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
-
-/**
- * After its handler, a run may have a _last write_ to make, such as an idempotency record or a
- * job's result. The run may free its slot meanwhile, and its delivery is then `finishing`. If the
- * write must be repeated, the delivery does not return to the backlog. A worker allows at most this
- * many finishing deliveries for each of its slots, because a crash would repeat their handlers.
- * Jobs get more, because a finished part makes up to four calls in a row.
- */
-const MAX_FINISHING_PER_SLOT: Readonly<Record<LastWrite, number>> = { mark: 2, job: 4 };
+import { ClaimWaits } from "./claim_waits.ts";
+import { FailureHooks } from "./failure_hooks.ts";
+import { OutageWaits } from "./outage_waits.ts";
+import { RunCharges } from "./run_charges.ts";
+import { RunsAlone } from "./runs_alone.ts";
+import { SlotLedger } from "./slot_ledger.ts";
+import { waitingJobsIn } from "./waiting_jobs.ts";
 
 /** The slots of one worker. The caller of `start` must make sure that a slot is free. */
 export class HandlerSlots implements BatchOwner, RunOwner {
   /** The number of handlers that returned or threw after their run was abandoned. */
   lateResults = 0;
-  readonly reruns: Reruns;
-  /**
-   * Maps each subscription as the plugins have wrapped it to the transport's own. There may be
-   * several, because a delivery can belong to a subscription that the worker has since replaced.
-   */
-  readonly transportSubscriptions: WeakMap<Subscription, Subscription> = new WeakMap();
+  readonly ledger: SlotLedger;
+  readonly outages: OutageWaits;
+  readonly #reruns: Reruns;
+  readonly #hooks: FailureHooks;
+  readonly #charges: RunCharges;
+  readonly #runsAlone: RunsAlone;
   readonly #env: DeliveryEnvironment;
   readonly #parts: HandlerSlotsDeps;
   readonly #waitingJobs: WaitingJobs;
@@ -76,47 +72,39 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   constructor(env: DeliveryEnvironment, parts: HandlerSlotsDeps) {
     this.#env = env;
     this.#parts = parts;
-    this.reruns = new Reruns(env, parts, this);
-    this.#waitingJobs = {
-      concurrency: env.flow.concurrency,
-      next: (count) => parts.backlog.nextToStart(count).flatMap((active) => this.#jobOf(active)),
-    };
-  }
-
-  /** Returns a waiting job, or `[]` for any other message. Its run reuses the decoded body. */
-  #jobOf(active: ActiveDelivery): WaitingJob | [] {
-    const examined = active.examined ?? orUndefined(() => examine(active.delivery, this.#env));
-    // A handler for an unknown URN may still be added, so such a result is not kept.
-    if (examined?.next.kind !== "dispatch") return [];
-    active.examined = examined;
-    if (examined.next.route.around === undefined) return [];
-    return { id: examined.message.messageId, delivery: active.delivery };
+    const ledger = new SlotLedger(env, parts);
+    const runsAlone = new RunsAlone(parts.transportSubscriptions);
+    const outages = new OutageWaits(
+      env,
+      parts,
+      ledger,
+      (active, outcome) => this.#finish(active, outcome),
+    );
+    const claims = new ClaimWaits(env, parts, ledger, runsAlone, outages.backOff);
+    this.ledger = ledger;
+    this.outages = outages;
+    this.#runsAlone = runsAlone;
+    this.#reruns = new Reruns(env, parts, ledger, outages, claims);
+    this.#hooks = new FailureHooks(env, parts, ledger, runsAlone, outages);
+    this.#charges = new RunCharges(env, parts.gate);
+    this.#waitingJobs = waitingJobsIn(parts.backlog, env);
   }
 
   /** Gives a handler slot to one delivery, or to the deliveries of a batch. */
   start(work: ActiveDelivery | readonly ActiveDelivery[], route: BatchRoute | undefined): void {
-    this.#env.tally.busySlots++;
-    if (work instanceof ActiveDelivery) return this.#executeRun(work, this.#beginRun(work));
+    this.ledger.take();
+    if (work instanceof ActiveDelivery) return this.#executeRun(work, this.ledger.beginRun(work));
     const batchCall = new BatchCall(route!, work, this.#env.deadlines, this);
-    for (const active of work) this.#beginRun(active).call = batchCall;
+    for (const active of work) this.ledger.beginRun(active).call = batchCall;
     // Running one member can end the runs of others, as when a listener stops the worker.
     for (const active of work) if (active.isAtWork) this.#executeRun(active, active.run!);
-  }
-
-  #beginRun(active: ActiveDelivery): Run {
-    active.moveTo("running");
-    this.#parts.gate.started(active);
-    active.run = new Run(this.#env, active.run, active.arrivedAtMs);
-    active.run.permits = active.permits;
-    active.permits = undefined;
-    return active.run;
   }
 
   #executeRun(active: ActiveDelivery, run: Run): void {
     // The delivery waited so long for a slot that its lease (the broker's reservation) has expired.
     if (active.lease?.over) return this.#parts.leaseLost(active);
     this.#parts.order.started(active);
-    if (active.finalFailure) return this.#runHook(active, run, active.finalFailure);
+    if (active.finalFailure) return this.#hooks.runHook(active, run, active.finalFailure);
     const { clock, deadlines, options } = this.#env;
     run.startedAtMs = clock.elapsed();
     const nextAction = this.#decodeAndRoute(active, run);
@@ -124,9 +112,9 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     if (run.hasEnded) return;
     if (run.isFirst && this.#parts.gate.paused === undefined) this.#env.tally.starts++;
     // A malformed message, or one without a handler, already has its outcome.
-    if (nextAction.kind !== "dispatch") return this.finish(active, nextAction, false);
+    if (nextAction.kind !== "dispatch") return this.#finish(active, nextAction, false);
     const { batch, timeoutMs: routeTimeoutMs = options.handlerTimeoutMs } = nextAction.route;
-    const transportSubscription = this.transportSubscriptions.get(active.subscription);
+    const transportSubscription = this.#parts.transportSubscriptions.get(active.subscription);
     const timeoutMs = transportSubscription?.handlerTimeoutOf?.(routeTimeoutMs) ?? routeTimeoutMs;
     run.rerunCount = active.rerunCount;
     run.hasRateLimit = this.#parts.gate.limits?.appliesTo(active) === true;
@@ -160,13 +148,13 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     // A job's middleware awaits before any user code, so it needs no guard.
     const guard = route.around ? undefined : this.#guardContext ??= createContextGuard();
     const completion = isAlone
-      ? this.#beginRunningAlone(active, run).then(work)
+      ? this.#runsAlone.begin(active, run).then(work)
       : guard?.(() => callAsPromise(work)) ?? callAsPromise(work);
     completion.then(
       (result) => {
         if (run.hasEnded) return this.#reportLateResult(active);
         run.isSkipped = result === SKIPPED;
-        this.finish(active, { kind: "handled" }, !run.isSkipped);
+        this.#finish(active, { kind: "handled" }, !run.isSkipped);
       },
       (thrown) => {
         if (run.hasEnded) return this.#reportLateResult(active);
@@ -176,8 +164,8 @@ export class HandlerSlots implements BatchOwner, RunOwner {
         const error = isInCompanion
           ? toPartialOutage(thrown)
           : run.rerun ?? toDependencyError(thrown);
-        const isTakenForRerun = this.reruns.tryTakeForRerun(active, error);
-        if (!isTakenForRerun) this.finish(active, thrownOutcome(error));
+        const isTakenForRerun = this.#reruns.tryTakeForRerun(active, error);
+        if (!isTakenForRerun) this.#finish(active, thrownOutcome(error));
       },
     );
   }
@@ -213,42 +201,14 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     // Leaving the slot may start the next handler, which must not inherit the async context (such
     // as the trace) of this one. A promise's callback runs in the context that registered it.
     const { promise, resolve } = Promise.withResolvers<LastWrite>();
-    void promise.then((lastWrite) => run.hasEnded || this.#freeSlotEarly(active, run, lastWrite));
+    void promise.then((lastWrite) => run.hasEnded || this.ledger.freeEarly(active, run, lastWrite));
     return {
       leave: resolve,
       waiting: this.#waitingJobs,
       turn: () => this.#env.slice.claim(),
       untimed: (work) => run.untimed(work),
-      lastWrite: (write) => run.untimed(this.reruns.writeWithBackOff(active, run, write)),
+      lastWrite: (write) => run.untimed(this.outages.writeWithBackOff(active, run, write)),
     };
-  }
-
-  /** Frees the slot of a run that has only its last write left, where that is safe. */
-  #freeSlotEarly(active: ActiveDelivery, run: Run, lastWrite: LastWrite): void {
-    const { clock, flow, mode, tally, transport } = this.#env;
-    const { backlog, gate, order, prefetch } = this.#parts;
-    if (run.isCancelled && gate.limits) {
-      backlog.limitWaits.giveUpTurns(active, gate.limits.counterNamesOf(active));
-    }
-    // The handler has blocked the event loop past its lease. The lease's timer would now report the
-    // loss, and a receive for a free slot would take the message back, before the late
-    // acknowledgement that follows the write.
-    if (active.lease?.over && transport.policy.acceptsLateAck) return active.lease.stop();
-    // With a free slot, `consume()` could find the queue empty and stop before this run is over.
-    if (mode.endsWithQueue) return;
-    const sharesSlotWithBatch = run.call !== undefined;
-    // A suspect runs apart from other messages, and a run during a pause may be the probe.
-    const mustRunAlone = active.placement.suspect || gate.paused;
-    const mustSettleInOrder = order.source.cumulative;
-    if (sharesSlotWithBatch || mustRunAlone || mustSettleInOrder) return;
-    if (tally.finishing.count >= MAX_FINISHING_PER_SLOT[lastWrite] * flow.concurrency) return;
-    gate.noteSlotFreed(run);
-    active.moveTo("finishing");
-    run.hasSlot = false;
-    run.permits?.end();
-    this.#env.tally.busySlots--;
-    prefetch.recordRun(clock.elapsed() - run.startedAtMs);
-    this.#env.wake();
   }
 
   /** Runs a batch handler so that the companion knows on behalf of which messages it publishes. */
@@ -257,56 +217,8 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     return link?.asHandlerOf(contexts.map(({ envelope }) => envelope.meta), work) ?? work();
   }
 
-  /**
-   * Charges a run to the rate limits. It is called at up to two points: before the user's first
-   * middleware (`atUserCode`), and before the handler (`atHandler`).
-   *
-   * A local limit, kept in memory, reserves capacity when the run starts, and is charged here. A
-   * shared limit, kept in a store, is usually charged before the run (`atStart`), and gives no
-   * refund. So if a run may never reach the user's code, `active.chargePoint` postpones that charge
-   * to one of the two later points. A run that was held up unusually long is charged again.
-   *
-   * @returns A promise if a store must be asked. It rejects with `LimitedError` if that refuses.
-   */
   chargeRateLimits(active: ActiveDelivery, point: ChargePoint): Promise<void> | undefined {
-    const { limits } = this.#parts.gate;
-    if (limits?.endCancelCheck(active)) return Promise.reject(new LimitedError(0));
-    const duePoint = active.chargePoint;
-    const run = active.run!;
-    // The backlog reads this flag and `reachedHandler` to choose when a rerun is charged.
-    run.reachedUserCode = true;
-    const isDueLater = duePoint === "atHandler" && point !== duePoint;
-    if (isDueLater) return undefined;
-    // Resetting the point to "atStart" records that no charge is postponed any more.
-    // `takeFromSharedLimits` requires that, and it keeps a second call of this method from charging
-    // the store again.
-    active.chargePoint = "atStart";
-    const owesSharedLimit = limits?.asksStore &&
-      (duePoint !== "atStart" || limits.openGrants!.close(active) === "lapsed");
-    if (!owesSharedLimit) return this.#countInLocalLimits(active, run, point);
-    return run.untimed(this.#env.inWorkerContext(async () => {
-      let refusedForMs: number | undefined;
-      await limits.takeFromSharedLimits([active], (_, refusal) => refusedForMs = refusal.waitMs);
-      if (refusedForMs !== undefined) throw new LimitedError(refusedForMs);
-      if (!run.hasEnded) this.#countInLocalLimits(active, run, point);
-    }));
-  }
-
-  #countInLocalLimits(
-    active: ActiveDelivery,
-    { call: batchCall }: Run,
-    point: ChargePoint,
-  ): undefined {
-    const { gate } = this.#parts;
-    if (batchCall === undefined) {
-      gate.chargeReservation(active);
-      return;
-    }
-    // A rate limit regains capacity one period after each charge, so members charged one by one
-    // would make later batches small. The batch takes over their reservations, and charges them
-    // together: once all have reached the user's middleware, or when its handler is called.
-    const reservations = batchCall.reservations((member) => gate.takeReservation(member));
-    if (point === "atUserCode") reservations.stopAwaiting(active);
+    return this.#charges.charge(active, point);
   }
 
   /**
@@ -315,7 +227,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
    */
   yieldBeforeHandler(active: ActiveDelivery, run: Run = active.run!): Promise<void> | undefined {
     run.reachedHandler = true;
-    if (!run.hasEnded) this.reruns.backOff.noteHandlerStart(active);
+    if (!run.hasEnded) this.outages.backOff.noteHandlerStart(active);
     const nextEventLoopTurn = this.#env.slice.claim();
     if (nextEventLoopTurn === undefined) return undefined;
     // The wait is not the handler's fault, so the handler gets its full timeout afterwards.
@@ -333,22 +245,6 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   isLastAttempt({ message }: ActiveDelivery): boolean {
     const earlierAttempts = message.reconciled;
     return earlierAttempts + 1 >= (message.maxAttempts ?? this.#env.options.maxAttempts);
-  }
-
-  /** Records that a suspect runs alone, and throws if its run was aborted meanwhile. */
-  async #beginRunningAlone(active: ActiveDelivery, run: Run): Promise<void> {
-    await this.recordRunsAlone(active, true);
-    if (run.reason) throw run.reason;
-  }
-
-  /**
-   * Lets the transport record whether a suspect is running alone, as evidence in case the worker
-   * crashes. A failure to record it is ignored, so that the message still runs.
-   */
-  async recordRunsAlone(active: ActiveDelivery, isAlone: boolean): Promise<void> {
-    const source = this.transportSubscriptions.get(active.subscription);
-    await callAsPromise(async () => await source?.runsAlone?.(active.delivery, isAlone))
-      .catch(() => {});
   }
 
   /**
@@ -377,7 +273,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
    */
   abandon(active: ActiveDelivery, outcome: Outcome, reason: Error): void {
     const run = active.run!;
-    this.finish(active, outcome);
+    this.#finish(active, outcome);
     run.abort(reason);
   }
 
@@ -392,97 +288,47 @@ export class HandlerSlots implements BatchOwner, RunOwner {
    *
    * @param hasRun False if the message was skipped, or could not be given to a handler.
    */
-  finish(active: ActiveDelivery, outcome: Outcome, hasRun: boolean = true): void {
+  #finish(active: ActiveDelivery, outcome: Outcome, hasRun: boolean = true): void {
     // Change the state first. A listener of the gate's events may stop the worker, which would
     // abandon a delivery that still counted as running.
     active.moveTo("deciding");
     const { clock, companion, queue } = this.#env;
-    const { gate, prefetch } = this.#parts;
+    const { prefetch } = this.#parts;
     const nowMs = clock.elapsed();
     const { kind } = outcome;
     if (hasRun && active.run!.hasSlot) prefetch.recordRun(nowMs - active.startedAtMs);
     if (kind === "unknown_urn" || (hasRun && (kind === "handled" || kind === "failed"))) {
       companion?.link?.recordOutcome(active, queue, outcome, nowMs);
     }
-    // A handler that gets an HTTP 429 throws `RateLimitError`, which asks to pause the queue.
-    const hasPausedQueue = kind === "deferred" && gate.pauseIfAsked(outcome.error);
-    if (hasPausedQueue) {
-      this.reruns.takeAfterQueuePause(active, outcome);
-    } else {
-      // The companion's statistics omit deferrals that pause the queue, so record the others here.
-      if (hasRun && kind === "deferred") {
-        companion?.link?.recordOutcome(active, queue, outcome, nowMs);
-      }
-      // The breaker returns true if this run was its probe and the error counts as a failure.
-      const isFailedProbe = hasRun && gate.reportToBreaker(active, outcome) && kind === "failed";
-      // A probe most likely fails because the outage continues, so that normally uses no attempt.
-      const isTakenForRerun = isFailedProbe && this.reruns.takeFailedProbe(active, outcome.error);
-      if (!isTakenForRerun) this.#settleOrRunHook(active, outcome);
-    }
+    if (kind === "deferred") this.#finishDeferred(active, outcome, hasRun, nowMs);
+    else if (hasRun) this.#finishThroughBreaker(active, outcome);
+    else this.#hooks.settleOrRunHook(active, outcome);
     this.#env.wake();
   }
 
-  /** Releases a run, and has its delivery settled. After a final failure, the hook runs first. */
-  #settleOrRunHook(active: ActiveDelivery, outcome: Outcome): void {
-    this.release(active);
-    const failure = finalFailureOf(active, outcome, this.#env);
-    active.finalFailure = failure;
-    if (failure === undefined) return this.#parts.conclude(active, outcome);
-    const { delivery, message } = active;
-    const { choices: { crashCountSource }, options } = this.#env;
-    const maxAttempts = message.maxAttempts ?? options.maxAttempts;
-    // `neverSettled` is the outcome of a message that keeps crashing its workers. The hook itself
-    // may be what crashes them, so it gets one try at most.
-    const skipsHook = outcome.kind === "neverSettled" &&
-      !mayRiskHook(delivery, crashCountSource, message.reconciled, maxAttempts);
-    if (skipsHook) {
-      const reason = "the hook was skipped, because it may itself have crashed a worker";
-      active.finalFailure = undefined;
-      this.#parts.report.hookFailed(active, reason);
-      return this.#parts.conclude(active, outcome);
+  #finishDeferred(
+    active: ActiveDelivery,
+    deferral: Extract<Outcome, { kind: "deferred" }>,
+    hasRun: boolean,
+    nowMs: number,
+  ): void {
+    // A handler that gets an HTTP 429 throws `RateLimitError`, which asks to pause the queue.
+    const hasPausedQueue = this.#parts.gate.pauseIfAsked(deferral.error);
+    if (hasPausedQueue) return this.#reruns.takeAfterQueuePause(active, deferral);
+    if (!hasRun) return this.#hooks.settleOrRunHook(active, deferral);
+    // The companion's statistics omit deferrals that pause the queue, so record the others here.
+    this.#env.companion?.link?.recordOutcome(active, this.#env.queue, deferral, nowMs);
+    this.#finishThroughBreaker(active, deferral);
+  }
+
+  #finishThroughBreaker(active: ActiveDelivery, outcome: Outcome): void {
+    // The breaker returns true if this run was its probe and the error counts as a failure.
+    const isFailedProbe = this.#parts.gate.reportToBreaker(active, outcome);
+    if (isFailedProbe && outcome.kind === "failed") {
+      // A probe most likely fails because the outage continues, so that normally uses no attempt.
+      const isTakenForRerun = this.#reruns.takeFailedProbe(active, outcome.error);
+      if (isTakenForRerun) return;
     }
-    // If the hook needs a rerun, the backlog must start it singly and not in a batch.
-    active.placement = { ...active.placement, batchRoute: undefined };
-    this.#env.tally.busySlots++;
-    this.#runHook(active, this.#beginRun(active), failure);
-  }
-
-  /**
-   * Runs `onFinalFailure`, and then has the delivery settled, even if the hook fails. Only after a
-   * `DependencyError` does it wait for a rerun, which calls the hook again and not the handler.
-   */
-  #runHook(active: ActiveDelivery, run: Run, failure: FinalFailure): void {
-    const onHookDone = (thrown?: { readonly error: unknown }): void => {
-      if (run.hasEnded) return;
-      const error = toDependencyError(thrown?.error);
-      if (codeOf(error) === "dependency") {
-        return this.reruns.dependencyFailed(active, asError(error));
-      }
-      active.moveTo("deciding");
-      this.release(active);
-      if (thrown) this.#parts.report.hookFailed(active, messageOf(error));
-      this.#parts.conclude(active, failure.outcome);
-      this.#env.wake();
-    };
-    run.beginTimeout(this.#env.clock.elapsed(), HOOK_TIMEOUT_MS, () => {
-      const error = new HandlerTimeoutError(active.message.urn, HOOK_TIMEOUT_MS);
-      onHookDone({ error });
-      run.abort(error);
-    });
-    // If the hook crashes the worker too, that must count against this message.
-    const runsAloneRecorded = failure.outcome.kind === "neverSettled"
-      ? this.#beginRunningAlone(active, run)
-      : undefined;
-    Promise.resolve(runsAloneRecorded)
-      .then(() => run.reason ? undefined : callHook(active, run, failure, this.#env))
-      .then(() => onHookDone(), (error) => onHookDone({ error }));
-  }
-
-  /** Ends a run, and frees its slot unless others of its batch still use it. */
-  release(active: ActiveDelivery): void {
-    const run = active.run!;
-    if (run.hasSlot && (run.call?.leave(active) ?? true)) this.#env.tally.busySlots--;
-    this.#parts.gate.ended(active);
-    run.end();
+    this.#hooks.settleOrRunHook(active, outcome);
   }
 }

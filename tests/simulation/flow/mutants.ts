@@ -42,8 +42,8 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
   },
   {
     name: "settles on the subscription of another delivery",
-    file: "runtime/settle/settler.ts",
-    symbol: "Settler.send",
+    file: "runtime/settle/send_queue.ts",
+    symbol: "SendQueue.send",
     text: `active.subscription === firstSubscription`,
     instead: `true`,
     seed: 205,
@@ -146,8 +146,8 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
   },
   {
     name: "frees the slot of a batch with each of its items",
-    file: "runtime/worker/handler_slots.ts",
-    symbol: "HandlerSlots.release",
+    file: "runtime/worker/slot_ledger.ts",
+    symbol: "SlotLedger.release",
     text: `?? true`,
     instead: `|| true`,
     seed: 3,

@@ -10,6 +10,9 @@
  * - A _replay_ is a message that an operator has sent again, with its side effects turned off.
  * - A _key function_ is a user's callback, such as `concurrency.key`, that groups messages.
  *
+ * A plugin may _derive_ a context for the inner plugins and the handler, as by `with`. That copies
+ * `#parts` shallowly, and `ContextParts` says what this means for each part.
+ *
  * @module
  */
 
@@ -20,237 +23,24 @@ import { mayHoldLongNumbers } from "../../core/numbers.ts";
 import type { BabelQueueEvent } from "./events.ts";
 import { keyOfDelivery } from "./keys.ts";
 import type { MessageDefinition } from "./message.ts";
-import type { PublishOptions } from "./publish_options.ts";
-import type { KeyCheck } from "../../internal/util/clear_keys.ts";
 import { tickIn } from "../../internal/util/tick_meta.ts";
 import { callAsPromise } from "../../internal/util/timeouts.ts";
 import { activeContext, ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { TextEncryption } from "./text_encryption.ts";
+import type {
+  BeforeMark,
+  ContextParts,
+  LastWrite,
+  OutputCheck,
+  WaitingJobs,
+} from "./context_parts.ts";
+import { createBatchCleaner, type ErrorRedactor } from "./error_redaction.ts";
+import type { HandlerContext } from "./handler_context.ts";
 
-/**
- * The context that a handler gets with each message: its metadata, an abort signal and `publish`.
- *
- * Its fields are getters, so a copy such as `{ ...ctx, log }` loses them. To add fields of your
- * own, write `Object.assign(ctx, { log })`.
- */
-export interface HandlerContext {
-  /** The URN of the message, which selects the handler. */
-  readonly urn: string;
-  /** The queue that the message was received from. */
-  readonly queue: string;
-  /** The message's `meta.id`, or "" if it has none. An idempotent handler deduplicates on it. */
-  readonly messageId: string;
-  /** The message's trace id, or a newly generated id if it has none. */
-  readonly traceId: string;
-  /** True when the message has no trace id of its own, so `traceId` was generated. */
-  readonly traceIdIsNew: boolean;
-  /**
-   * The number of this attempt, starting at 1. A `DeferError` does not increase it, except on SQS
-   * and Service Bus, which count every delivery.
-   */
-  // This count is 1-based, and separate from `envelope.attempts` in the body. Contract: G41a.
-  readonly attempt: number;
-  /**
-   * The maximum number of attempts for this message: the handler's option, or else the client's. A
-   * worker always sets it. `attempt` can exceed it if the broker counts deferrals, so test for the
-   * last attempt with `ctx.attempt >= ctx.maxAttempts!`.
-   */
-  readonly maxAttempts?: number | undefined;
-  /** The envelope as received. Its `attempts` is the number in the body, not the broker's count. */
-  readonly envelope: Envelope;
-  /**
-   * The payload after any changes by outer plugins, and before the schema is applied. The original
-   * stays in `envelope.data`.
-   */
-  readonly data: unknown;
-  /**
-   * The headers of the message, except the broker's copies of envelope fields. The object is frozen
-   * and has no prototype.
-   */
-  readonly headers: Readonly<Record<string, string>>;
-  /**
-   * The key that the message was published with, if the broker has keys. It is a string, or bytes
-   * if it is not valid UTF-8. If `concurrency.key` is set, that function's result replaces it.
-   */
-  readonly key?: string | Uint8Array | undefined;
-  /** Identifies the schedule and its due time (a _tick_), if a schedule published this message. */
-  readonly schedule?: {
-    /** The name under which the schedule was declared. */
-    readonly name: string;
-    /** The time of the tick, in Unix milliseconds. Its handler may start later. */
-    readonly atMs: number;
-  } | undefined;
-  /**
-   * True when the message was sent again by `bq dlq redrive --bypass`, or by `redrive` with
-   * `bypass`. `ctx.effect` then skips its function. A retry or a plain redrive does not set it.
-   *
-   * It comes from a header that any publisher can write, unless a `replayGuard` requires a
-   * signature.
-   */
-  // Any non-empty value of the replay header counts, even "0" or "false". Contract: C199.
-  readonly replay: boolean;
-  /**
-   * Aborted when the lease is lost, when the handler times out, and at the shutdown deadline. The
-   * first request to stop does not abort it, so that the handler can finish.
-   *
-   * Throw when it aborts: call `signal.throwIfAborted()` between steps, and after catching errors.
-   * If a handler reads it and returns after the abort, `idempotent` dead-letters the retry.
-   */
-  readonly signal: AbortSignal;
-  /**
-   * Publishes a message that continues this one's trace. It does not copy this message's headers.
-   * It still sends after `signal` has aborted.
-   *
-   * @returns `meta.id` of the new message.
-   */
-  publish<Input = object>(
-    message: string | MessageDefinition<Input, unknown>,
-    data: NoInfer<Input>,
-    options?: PublishOptions,
-  ): Promise<string>;
-  /**
-   * Runs a side effect, such as sending an email, unless the message is a replay.
-   *
-   * @returns The result of `run`, or undefined when it was skipped.
-   */
-  // The contract requires that a replay skip side effects. Contract: C200.
-  effect<T>(run: () => T | Promise<T>): Promise<T | undefined>;
-}
-
-/**
- * Handles one message. Returning acknowledges the message. If the handler throws, the message is
- * retried, dead-lettered or dropped.
- */
-export type Handler<Data = JsonObject> = (data: Data, ctx: HandlerContext) => unknown;
-
-/** Redacts one message's personal data from errors. The `gdpr` plugin creates it. */
-export interface ErrorRedactor {
-  /** Returns the error with the message's personal values removed. */
-  (error: unknown): unknown;
-  /** Returns the personal values, so that they can be redacted from the error of a whole batch. */
-  values(): readonly unknown[];
-  /** Returns a batch's errors with its `values` removed. A job's redactor is never in a batch. */
-  redactAll?(errors: readonly unknown[], values: readonly unknown[]): unknown[];
-  /** Notes that `redactAll` has removed a batch's `values` from an error, to save a search. */
-  noteRedacted?(error: unknown, values: readonly unknown[]): void;
-  /** Set if whatever a job's handler makes of these values must be encrypted, by this plugin. */
-  readonly encryption?: TextEncryption | undefined;
-}
-
-/**
- * A hook that stores whatever must be written before the idempotency mark, such as a job's result.
- * `isLast` is true when no user code runs after the mark. If the hook resolves with `later`, the
- * mark is postponed until `later` resolves, and skipped if it resolves to false.
- */
-export type BeforeMark = (isLast: boolean) => Promise<{ readonly later: Promise<boolean> } | void>;
-
-/** Rejects if a handler must not get the schema's output. Returns undefined if it has no doubt. */
-export type OutputCheck = (output: unknown) => Promise<void> | undefined;
-
-/** The jobs that wait in one worker, and need only a slot. */
-export interface WaitingJobs {
-  /** The worker's number of slots. */
-  readonly concurrency: number;
-  /** Returns the jobs among the next `count` messages to start. */
-  next(count: number): WaitingJob[];
-}
-
-/** A job's id, and the delivery that its run will have as `ctx.delivery`. */
-export interface WaitingJob {
-  readonly id: string;
-  readonly delivery: Delivery;
-}
-
-/** What a run writes last, after its handler: an idempotency mark, or a job's outcome. */
-export type LastWrite = "mark" | "job";
-
-/** The controls that built-in middleware has over a run's slot. */
-export interface Slot extends Pick<MessageContext, "untimed" | "lastWrite" | "turn"> {
-  readonly hasUserMiddleware: boolean;
-  readonly waiting: WaitingJobs;
-  /** Frees the slot before the run finishes. */
-  leave(lastWrite: LastWrite): void;
-  /** Returns true if no user code wraps the given built-in middleware. */
-  isOutermost(middleware: unknown): boolean;
-}
-
-export interface ContextParts {
-  readonly message: Pick<HandlerContext, "urn" | "messageId" | "traceId">;
-  readonly delivery: Delivery;
-  /** Set if a user's key function has computed the key, which then replaces the broker's key. */
-  readonly computedKey: { readonly key?: string | undefined } | undefined;
-  readonly traceIdIsNew: boolean;
-  readonly attempt: number;
-  readonly maxAttempts: number;
-  readonly headers: Readonly<Record<string, string>>;
-  /** Reads the envelope; called once, on first use. */
-  readonly readEnvelope: () => Envelope;
-  readonly data: unknown;
-  /** The envelope's `meta`, unless it is known to have only the standard members. */
-  readonly extendedMeta?: JsonObject | undefined;
-  /** True if a webhook or a serverless function received the message. */
-  readonly isPushed?: boolean | undefined;
-  /** The handler's option `bigint`. */
-  readonly bigint: boolean | undefined;
-  /** The client's limits on the size and nesting of a received body. */
-  readonly limits: Required<BodyLimits>;
-  /** Returns the transport's tag for its consumer group or subscription on a queue, if it has one. */
-  readonly copyFor?: ((queue: string) => string | undefined) | undefined;
-  /** Throws if a key function returns a different key for the decrypted payload. */
-  readonly checkKeys?: KeyCheck | undefined;
-  readonly emit: (event: BabelQueueEvent) => void;
-  /** Applied to every error of the delivery. All contexts derived from this one share the array. */
-  readonly errorRedactors: ErrorRedactor[];
-  /** Restores this message's trace for `publish` and `effect`. `keepingTrace` sets it. */
-  readonly inTrace?: <T>(fn: () => T) => T;
-  /**
-   * The members of the class `Run` that plugins use; see their documentation there. The signal is
-   * created on first use, because most handlers never read it.
-   */
-  readonly run: {
-    readonly arrivedAtMs: number;
-    readonly reason: Error | undefined;
-    readonly isCancelled: boolean;
-    signal(): AbortSignal;
-    race<T>(work: Promise<T>): Promise<T>;
-    cancel(reason: Error): void;
-    progressed(): void;
-    job: object | undefined;
-    checkKeys: KeyCheck | undefined;
-    hasMark: boolean;
-    wasSkippedByMark: boolean;
-    isListingParts: boolean;
-    isSplitting: boolean;
-    hasSharedKey: boolean;
-    wasSignalRead: boolean;
-    unfinishedTransactions: number;
-    readonly permits?: { holdDuring(call: unknown): void } | undefined;
-    outermostMiddleware: object | undefined;
-    untimed<T>(work: Promise<T>): Promise<T>;
-    readonly hasRateLimit: boolean;
-    readonly rerunCount: number | undefined;
-    rerun: Error | undefined;
-    throwIfRerunRequested(): void;
-    saveProgress: SaveProgress | undefined;
-  };
-  /** The message definition that the handler was registered with, and all the client's plugins. */
-  readonly origin?: object | undefined;
-  /** The run's slot controls. Set if the outermost middleware is built in. */
-  readonly slot?: Slot | undefined;
-  /** Set for a job. The run would keep it, and with it the payload, until the message is settled. */
-  beforeMark?: BeforeMark | undefined;
-  /** Set by `gdpr`. Like `beforeMark`, it refers to the payload, and so is not kept in the run. */
-  checkOutput?: OutputCheck | undefined;
-  readonly publish: (
-    message: string | MessageDefinition<unknown, unknown>,
-    data: unknown,
-    options: PublishOptions,
-  ) => Promise<string>;
-}
-
-/** Saves a job's progress when the worker abandons its run. `isRequeued` is true at a shutdown. */
-export type SaveProgress = (isRequeued: boolean) => Promise<unknown> | undefined;
+export type * from "./context_parts.ts";
+export type { ErrorRedactor } from "./error_redaction.ts";
+export type { Handler, HandlerContext } from "./handler_context.ts";
 
 /** The {@linkcode HandlerContext} of one delivery, with extra members for built-in plugins. */
 export class MessageContext implements HandlerContext {
@@ -298,6 +88,8 @@ export class MessageContext implements HandlerContext {
     return isReplay(this.#parts.headers);
   }
   get signal(): AbortSignal {
+    // A handler that reads the signal may return early after an abort, which `idempotent` must know.
+    // The library itself therefore uses `signalOf`.
     this.#parts.run.wasSignalRead = true;
     return this.#parts.run.signal();
   }
@@ -362,9 +154,7 @@ export class MessageContext implements HandlerContext {
   /** Adds an `OutputCheck` to this context, and to those that are derived from it later. */
   "~addOutputCheck"(check: OutputCheck): void {
     const earlier = this.#parts.checkOutput;
-    this.#parts.checkOutput = earlier === undefined
-      ? check
-      : (output) => earlier(output)?.then(() => check(output)) ?? check(output);
+    this.#parts.checkOutput = earlier === undefined ? check : inSequence(earlier, check);
   }
 
   "~checkOutput"(output: unknown): ReturnType<OutputCheck> {
@@ -450,32 +240,13 @@ export class MessageContext implements HandlerContext {
     return this.#parts.errorRedactors.reduce<unknown>((error, redact) => redact(error), thrown);
   }
 
-  /**
-   * Returns a function that redacts the error with which one message of a batch fails. That error
-   * may quote any of the batch's messages.
-   *
-   * @param knownErrors The errors so far. They share one search, whose time grows with the batch.
-   */
+  /** See {@linkcode createBatchCleaner}. */
   static cleanerOfAll(
     contexts: readonly MessageContext[],
     knownErrors: readonly unknown[],
   ): (ctx: MessageContext, error: unknown) => unknown {
-    const errorRedactors = contexts.flatMap((ctx) => ctx.#parts.errorRedactors);
-    const redactAll = errorRedactors[0]?.redactAll;
-    if (redactAll === undefined) return (_, error) => error;
-    // Redact the values of all messages in one pass. Otherwise, removing one value could break up a
-    // similar value, whose remainder would then no longer be found.
-    const values = errorRedactors.flatMap((redact) => redact.values());
-    const redactedByError = new Map<unknown, unknown>();
-    const addErrors = (errors: readonly unknown[]): void =>
-      redactAll(errors, values).forEach((copy, index) => redactedByError.set(errors[index], copy));
-    addErrors([...new Set(knownErrors)]);
-    return (ctx, error) => {
-      if (!redactedByError.has(error)) addErrors([error]);
-      const redacted = redactedByError.get(error);
-      for (const redact of ctx.#parts.errorRedactors) redact.noteRedacted?.(redacted, values);
-      return redacted;
-    };
+    const redactorsOf = (ctx: MessageContext): ErrorRedactor[] => ctx.#parts.errorRedactors;
+    return createBatchCleaner(contexts, redactorsOf, knownErrors);
   }
 
   /**
@@ -544,4 +315,8 @@ export function signalOf(ctx: HandlerContext): AbortSignal {
 /** Returns the transport's delivery, or undefined if no worker created `ctx`. */
 export function deliveryOf(ctx: HandlerContext): Delivery | undefined {
   return isWorkerContext(ctx) ? ctx.delivery : undefined;
+}
+
+function inSequence(first: OutputCheck, second: OutputCheck): OutputCheck {
+  return (output) => first(output)?.then(() => second(output)) ?? second(output);
 }

@@ -174,6 +174,11 @@ export class Prefetch {
     this.#suspendedRunsRemaining = Math.max(this.#suspendedRunsRemaining, runCount);
   }
 
+  /** Turns prefetch off for good. */
+  turnOff(): void {
+    this.suspendForRuns(Infinity);
+  }
+
   /**
    * Turns prefetch off for good. Called after an empty receive, by a worker that stops at an empty
    * queue.
@@ -183,7 +188,7 @@ export class Prefetch {
    */
   suspendAtEmptyQueue(receivesInFlight: number): boolean {
     const wasPrefetching = this.count > 0;
-    this.suspendForRuns(Infinity);
+    this.turnOff();
     if (wasPrefetching) this.#staleReceives = receivesInFlight;
     return !wasPrefetching;
   }

@@ -43,7 +43,7 @@ function mustYieldMessages({ env, receivers, manager, seat }: Situation): boolea
   const holdsAny = receivers.current !== undefined || manager.backlog.size > 0;
   return seat?.mustLetGo === true && holdsAny &&
     env.choices.excessPrefetch === "requeue" &&
-    !manager.pinsSubscription();
+    !manager.requeuePolicy.pinsSubscription();
 }
 
 /**
@@ -70,7 +70,7 @@ function checkExcessPrefetch(situation: Situation, nowMs: number): number {
   const isFixedByUser = env.options.prefetch !== undefined;
   const mayRequeue = env.choices.excessPrefetch === "requeue" && !isFixedByUser;
   // A requeue is useless while a handler keeps a Pulsar consumer open.
-  return hasExcess && mayRequeue && !manager.pinsSubscription() ? waiting : 0;
+  return hasExcess && mayRequeue && !manager.requeuePolicy.pinsSubscription() ? waiting : 0;
 }
 
 /**

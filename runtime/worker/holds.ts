@@ -38,7 +38,7 @@ const ROWS: readonly Row[] = [
   // Nothing starts beside a circuit breaker's probe, so free slots do not matter if it hangs.
   ({ env: { clock, options }, gate, manager }) =>
     gate.probing && !gate.mayStart &&
-    clock.elapsed() - manager.lastActivityAtMs() >= options.stallAfterMs &&
+    clock.elapsed() - manager.active.lastActivityAtMs() >= options.stallAfterMs &&
     { reason: "handlersBusy" },
 
   pauseOf,

@@ -106,7 +106,7 @@ export class Receivers {
     if (!this.hasRetired) return manager.window.sizeForSubscription(heldByRetired);
     for (const receiver of this.#unclosed.keys()) {
       if (receiver !== this.current) {
-        heldByRetired += manager.deliveriesOf(receiver.subscription).length;
+        heldByRetired += manager.active.receivedBy(receiver.subscription).length;
       }
     }
     return manager.window.sizeForSubscription(heldByRetired);
@@ -208,7 +208,7 @@ export class Receivers {
   /** True when there is no current receiver, and no retired one is in the way of a new one. */
   get maySubscribe(): boolean {
     return this.current === undefined && [...this.#unclosed.keys()].every(({ subscription }) => {
-      const unsettled = this.#manager.deliveriesOf(subscription);
+      const unsettled = this.#manager.active.receivedBy(subscription);
       // Wait for a retired receiver that has no deliveries, because it will close soon. Do not wait
       // for one that has some, because their handlers may be slow.
       const isAboutToClose = unsettled.length === 0;
@@ -222,7 +222,7 @@ export class Receivers {
   closeRetired(): void {
     for (const [receiver, closing] of this.#unclosed) {
       if (receiver === this.current || closing || receiver.isSubscribing) continue;
-      const unsettled = this.#manager.deliveriesOf(receiver.subscription);
+      const unsettled = this.#manager.active.receivedBy(receiver.subscription);
       if (receiver.openReceiveCount > 0 || unsettled.length > 0) continue;
       this.#unclosed.set(receiver, this.#close(receiver, CLOSE_TIMEOUT_MS));
     }

@@ -10,7 +10,7 @@ import type { Gate } from "../flow/gate.ts";
 import type { Seat } from "../priority/seat.ts";
 import type { DeliveryManager } from "./delivery_manager.ts";
 import type { Receivers } from "./receivers.ts";
-import type { ShutdownPlan } from "./shutdown.ts";
+import type { StopDeadlines } from "./stop_deadlines.ts";
 import type { WorkerState } from "./worker_state.ts";
 
 /** The worker keeps this object current. Times are by `Clock.elapsed`. */
@@ -19,10 +19,7 @@ export interface Situation {
   /** The number of messages received and not requeued. It is compared with `maxMessages`. */
   readonly receivedCount: number;
   readonly startedAtMs: number;
-  /** The deadlines of the shutdown, once one was requested. */
-  readonly shutdownPlan: ShutdownPlan | undefined;
-  /** Until this time a stopping worker still starts waiting deliveries. Then it requeues them. */
-  readonly drainsUntilMs: number;
+  readonly stop: Pick<StopDeadlines, "plan" | "drainsUntilMs">;
   readonly env: DeliveryEnvironment;
   readonly gate: Gate;
   readonly receivers: Receivers;

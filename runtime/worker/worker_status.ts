@@ -28,7 +28,7 @@ export class WorkerStatus {
   /** Updates the stall and idle-slot watches, which warn when messages cannot start for long. */
   reportStalls(): void {
     const { manager, seat } = this.#situation;
-    seat?.recordProgress(manager.progressAtMs());
+    seat?.recordProgress(manager.active.progressAtMs());
     const holds = findHolds(this.#situation);
     this.#idleSlotWatch.check(holds);
     this.#stallWatch.check(holds[0]?.reason);

@@ -102,7 +102,7 @@ export class ActiveDelivery {
   /** The time of arrival, by `Clock.elapsed`. */
   readonly arrivedAtMs: number;
 
-  // Written by the DeliveryManager and its HandlerSlots, with their Reruns.
+  // Written by the DeliveryManager and its HandlerSlots, with their parts.
   /** Extends the lease. Undefined if there is none, or if the worker had already stopped. */
   lease: LeaseKeeper | undefined;
   /** True if the lease was lost, even if that was too late to prevent the settlement. */
@@ -125,7 +125,7 @@ export class ActiveDelivery {
   /** The number of runs that ended with a `RerunError`. */
   rerunCount = 0;
 
-  // Written by the Backlog. RateLimits may also postpone `chargePoint`, and HandlerSlots resets it.
+  // Written by the Backlog. RateLimits may also postpone `chargePoint`, and RunCharges resets it.
   /** When the next run is charged to the rate limits. It returns to `atStart` after the charge. */
   chargePoint: ChargePoint = "atStart";
   /** The permits of shared caps that the delivery has for its next run, which takes them over. */

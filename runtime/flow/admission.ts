@@ -1,14 +1,15 @@
 /**
  * Makes the last checks on a delivery or a batch that the backlog has chosen for a handler slot.
  *
- * 1. The _gate_ lets nothing start during a pause, and only one trial message (the _probe_) while the
- *    circuit breaker is open. The deliveries that it holds back return to the front of the backlog.
- * 2. A _local_ rate limit answers immediately, and a _shared_ one asks a store such as Redis. A refused
- *    delivery waits as `rateLimited`, or goes back to the broker (see `limit_waits.ts`).
+ * 1. The _gate_ lets nothing start during a pause, and only one trial message (the _probe_) while
+ *    the circuit breaker is open. The deliveries that it holds back return to the front of the
+ *    backlog.
+ * 2. A _local_ rate limit answers immediately, and a _shared_ one asks a store such as Redis. A
+ *    refused delivery waits as `rateLimited`, or goes back to the broker (see `limit_waits.ts`).
  * 3. A member of a batch must still be next in its _lines_, which keep the order (see `lines.ts`).
  *
- * A refusal may emit an event, whose listener may pause or stop the worker. So each stage first checks
- * that a delivery `isInBacklog`, and the gate is checked again after the limits.
+ * A refusal may emit an event, whose listener may pause or stop the worker. So each stage first
+ * checks that a delivery `isInBacklog`, and the gate is checked again after the limits.
  *
  * @module
  */

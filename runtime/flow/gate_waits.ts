@@ -1,9 +1,11 @@
 /**
- * Keeps the deliveries in the state `awaitingGate`, whose handler got an HTTP 429 or failed as a probe.
+ * Keeps the deliveries in the state `awaitingGate`, whose handler got an HTTP 429 or failed as a
+ * probe.
  *
  * The _gate_ lets nothing start while the queue is paused or its circuit breaker is open. An open
- * breaker admits a trial message now and then: the _probe_. When the gate opens, these deliveries go
- * first. But as a probe they are the last choice, because the fault may lie in the message itself.
+ * breaker admits a trial message now and then: the _probe_. When the gate opens, these deliveries
+ * go first. But as a probe they are the last choice, because the fault may lie in the message
+ * itself.
  *
  * @module
  */

@@ -1,7 +1,7 @@
 /**
  * Detects whether the owner of a _claim_, such as the idempotency lock on a message, is alive.
  *
- * `Reruns` needs to know this when a duplicate message waits for the claim and delays others. A
+ * `ClaimWaits` needs to know this when a duplicate message waits for the claim and delays others. A
  * dead worker's claim also lasts until its lease expires, but only a living owner extends it. So if
  * the expiry has moved between two observations, the owner is alive.
  *

@@ -1,9 +1,10 @@
 /**
  * Paces a worker's deliveries while a dependency of a plugin or handler, such as a database, fails.
  *
- * `Reruns` adds each delivery that the outage has failed. The deliveries share one backoff timer,
- * so that each _round_ of waiting emits a single event. When the timer fires, most run again. If a
- * handler has already succeeded, only its _last write_ is repeated, such as an idempotency record.
+ * `OutageWaits` adds each delivery that the outage has failed. The deliveries share one backoff
+ * timer, so that each _round_ of waiting emits a single event. When the timer fires, most run
+ * again. If a handler has already succeeded, only its _last write_ is repeated, such as an
+ * idempotency record.
  *
  * A handler may take a long time, so the worker does not wait for it to return. Recovery is assumed
  * once a repeated handler has run for the _proof time_, which grows with the failed runs' duration.

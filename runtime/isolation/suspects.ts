@@ -4,7 +4,8 @@
  *
  * The first group is one message, and each success doubles the size. Only a crash in a group of one
  * counts against a message. A crash _convicts_ a suspect if it gets the suspect dead-lettered. A
- * suspect is _urgent_ if one crash caused by any message could do that, and _exposed_ if a few could.
+ * suspect is _urgent_ if one crash caused by any message could do that, and _exposed_ if a few
+ * could.
  *
  * @module
  */

@@ -1,10 +1,10 @@
 /**
  * Limits how much of a worker's time crash isolation takes, and how long it lets suspects wait.
  *
- * A _suspect_ is a message that may have crashed a worker. `Isolation` runs suspects apart from other
- * messages in _turns_, each of which first lets the running handlers finish (_drain_). Between two
- * turns the worker _rests_ from suspects, and runs other messages. All times are by `Clock.elapsed`,
- * and -Infinity means never.
+ * A _suspect_ is a message that may have crashed a worker. `Isolation` runs suspects apart from
+ * other messages in _turns_, each of which first lets the running handlers finish (_drain_).
+ * Between two turns the worker _rests_ from suspects, and runs other messages. All times are by
+ * `Clock.elapsed`, and -Infinity means never.
  *
  * @module
  */

@@ -5,7 +5,8 @@
  * - A full queue has rejected the _copy_ that replaces the message for its next run. The delivery
  *   waits here, and `full_queue.ts` plans what follows.
  *
- * A worker that is shutting down has no time for either. It ends them early, and begins no new ones.
+ * A worker that is shutting down has no time for either. It ends them early, and begins no new
+ * ones.
  *
  * @module
  */

@@ -1,9 +1,9 @@
 /**
  * Collects a worker's settlements, and passes them to the transport in batches.
  *
- * A settlement is _pending_ from `add` until it is answered, or dropped because its _lease_, the time
- * for which the broker reserves the message for this worker, has ended. Meanwhile it may wait for the
- * failure listener, then waits for the next `send`, and then for the transport's answer.
+ * A settlement is _pending_ from `add` until it is answered, or dropped because its _lease_, the
+ * time for which the broker reserves the message for this worker, has ended. Meanwhile it may wait
+ * for the failure listener, then waits for the next `send`, and then for the transport's answer.
  *
  * @module
  */

@@ -3,7 +3,8 @@
  * acknowledgement, a retry or a dead letter.
  *
  * 1. `schedule` takes the decision. Where the broker cannot delay a retry, the delivery first waits
- *    in the worker: a _local delay_. Where it cannot retry at all, the next attempt runs _in place_.
+ *    in the worker: a _local delay_. Where it cannot retry at all, the next attempt runs _in
+ *    place_.
  * 2. The settlement is queued until the worker calls `send`, which passes it to the transport.
  * 3. Each answer arrives at `settleAnswered` or `settleFailed`.
  *

@@ -1,6 +1,6 @@
 /**
- * Lists a worker's _active_ deliveries: the messages that it has received, and that are neither settled
- * with the broker nor lost. Its figures, for health and stalls, each visit all of them.
+ * Lists a worker's _active_ deliveries: the messages that it has received, and that are neither
+ * settled with the broker nor lost. Its figures, for health and stalls, each visit all of them.
  *
  * @module
  */

@@ -1,10 +1,10 @@
 /**
- * Keeps a received message (a _delivery_) while another delivery holds a _claim_ that it needs, such as
- * the idempotency lock of a duplicate. The delivery gives up its handler slot, waits, and runs again
- * without using an attempt.
+ * Keeps a received message (a _delivery_) while another delivery holds a _claim_ that it needs,
+ * such as the idempotency lock of a duplicate. The delivery gives up its handler slot, waits, and
+ * runs again without using an attempt.
  *
- * A delivery that cannot wait here is _deferred_: postponed through the broker, without a failure. A
- * _suspect_ is a message that may have crashed a worker.
+ * A delivery that cannot wait here is _deferred_: postponed through the broker, without a failure.
+ * A _suspect_ is a message that may have crashed a worker.
  *
  * @module
  */

@@ -2,8 +2,9 @@
  * Connects a running worker to what it shares with other workers:
  *
  * - The _companion_, an optional store for timers, pauses and worker status.
- * - The _permits_ that a message needs before it starts. Under `concurrency.shared` they come from the
- *   companion. Otherwise only the queues in the option `priority` share them, within this process.
+ * - The _permits_ that a message needs before it starts. Under `concurrency.shared` they come from
+ *   the companion. Otherwise only the queues in the option `priority` share them, within this
+ *   process.
  *
  * To disconnect, await `closeLocalPermits` if the permits are local. Then, if there is a companion,
  * await `joined` and `leaveCompanion`.

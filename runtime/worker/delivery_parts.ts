@@ -1,6 +1,7 @@
 /**
- * Creates and connects the parts of a `DeliveryManager`. A received message (a _delivery_) waits in the
- * `Backlog`, runs in `HandlerSlots`, and is settled by the `Settler`. These parts regulate that flow:
+ * Creates and connects the parts of a `DeliveryManager`. A received message (a _delivery_) waits in
+ * the `Backlog`, runs in `HandlerSlots`, and is settled by the `Settler`. These parts regulate that
+ * flow:
  *
  * - `Gate` holds the queue back during a pause, an open circuit breaker or a rate limit.
  * - `Window` computes how many messages the worker may receive, and `Prefetch` how many of those

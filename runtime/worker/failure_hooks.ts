@@ -1,6 +1,7 @@
 /**
- * Runs the `onFinalFailure` _hook_ of a message that has failed for good, before the message is settled
- * with the broker. The hook gets a handler slot and a _run_ of its own, with its own timeout.
+ * Runs the `onFinalFailure` _hook_ of a message that has failed for good, before the message is
+ * settled with the broker. The hook gets a handler slot and a _run_ of its own, with its own
+ * timeout.
  *
  * @module
  */

@@ -12,8 +12,9 @@
  *   keeps the delivery for a _rerun_, which unlike a retry stays in the worker and uses no attempt.
  * - A timeout or a shutdown _abandons_ the run. The handler may go on, but its result is ignored.
  *
- * `SlotLedger` takes and frees the slots, and `FailureHooks` runs the hooks. Any event's listener may
- * stop the worker, which ends its runs. So `run.hasEnded` must be checked after an event or a wait.
+ * `SlotLedger` takes and frees the slots, and `FailureHooks` runs the hooks. Any event's listener
+ * may stop the worker, which ends its runs. So `run.hasEnded` must be checked after an event or a
+ * wait.
  *
  * Three other parts are involved:
  *

@@ -1,8 +1,8 @@
 /**
  * Lists a worker's _holds_: the reasons why it starts nothing.
  *
- * Stalls, readiness, the shutdown and the other readers ask only for the fields of a `Hold`, so a new
- * limit needs one row in `ROWS`. Add its option to `mayWait` in `subscribe_options.ts` too.
+ * Stalls, readiness, the shutdown and the other readers ask only for the fields of a `Hold`, so a
+ * new limit needs one row in `ROWS`. Add its option to `mayWait` in `subscribe_options.ts` too.
  *
  * A hold only describes. `Backlog`, `Window` and `Seat` enforce the limits with their own checks,
  * because `findHolds` allocates, and so must stay off the path of a healthy message.

@@ -1,7 +1,7 @@
 /**
- * Keeps a received message (a _delivery_) while a dependency, such as a database, is down. The delivery
- * waits for `OutageBackOff`, and then repeats its _run_ through the plugins and the handler, or only
- * the write that followed its handler. Neither uses an attempt.
+ * Keeps a received message (a _delivery_) while a dependency, such as a database, is down. The
+ * delivery waits for `OutageBackOff`, and then repeats its _run_ through the plugins and the
+ * handler, or only the write that followed its handler. Neither uses an attempt.
  *
  * A delivery that cannot wait here any longer is _deferred_: postponed through the broker.
  *

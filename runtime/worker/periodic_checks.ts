@@ -1,6 +1,6 @@
 /**
- * Checks a worker for messages that have waited too long, since no event would reveal them. The checks
- * repeat until the worker begins to stop.
+ * Checks a worker for messages that have waited too long, since no event would reveal them. The
+ * checks repeat until the worker begins to stop.
  *
  * @module
  */

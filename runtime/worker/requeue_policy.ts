@@ -1,9 +1,11 @@
 /**
- * Decides which of a worker's waiting deliveries go back to the broker, for a pause, for a shutdown, or
- * as `"surplus"`, when the worker holds more than it should. It changes nothing itself.
+ * Decides which of a worker's waiting deliveries go back to the broker, for a pause, for a
+ * shutdown, or as `"surplus"`, when the worker holds more than it should. It changes nothing
+ * itself.
  *
- * A _suspect_ is a message that may have crashed a worker. A _claim_ is a lock that another delivery
- * holds, such as an idempotency lock. `delivery/waits.ts` lists the causes that end each kind of wait.
+ * A _suspect_ is a message that may have crashed a worker. A _claim_ is a lock that another
+ * delivery holds, such as an idempotency lock. `delivery/waits.ts` lists the causes that end each
+ * kind of wait.
  *
  * @module
  */

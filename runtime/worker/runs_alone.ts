@@ -1,6 +1,6 @@
 /**
- * Tells the transport when a _suspect_, a message that may have crashed a worker, runs alone. If the
- * worker crashes meanwhile, that record lets the next worker blame the right message.
+ * Tells the transport when a _suspect_, a message that may have crashed a worker, runs alone. If
+ * the worker crashes meanwhile, that record lets the next worker blame the right message.
  *
  * @module
  */

@@ -1,6 +1,6 @@
 /**
- * A worker's state and parts, as its rules, its periodic checks, its health report and the companion
- * read them.
+ * A worker's state and parts, as its rules, its periodic checks, its health report and the
+ * companion read them.
  *
  * @module
  */

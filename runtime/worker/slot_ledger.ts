@@ -2,9 +2,10 @@
  * Counts a worker's busy handler _slots_, of which it has `concurrency`. Only this file writes
  * `tally.busySlots` and `Run.hasSlot`.
  *
- * A _run_ is one pass of a received message (a _delivery_) through the plugins and its handler. A slot
- * is taken for one run, or for all runs of a batch. It is freed exactly once: by `freeEarly`, or else
- * when its last run is released. A _rerun_ repeats a run in this worker, and uses no attempt.
+ * A _run_ is one pass of a received message (a _delivery_) through the plugins and its handler. A
+ * slot is taken for one run, or for all runs of a batch. It is freed exactly once: by `freeEarly`,
+ * or else when its last run is released. A _rerun_ repeats a run in this worker, and uses no
+ * attempt.
  *
  * @module
  */

@@ -1,7 +1,7 @@
 /**
  * Finds the condition that has kept a worker's messages from starting for `stallAfterMs`, if any.
- * `StallWatch` reports it. An _obstacle_ is the main reason why the worker starts nothing at present.
- * All times are by `Clock.elapsed`.
+ * `StallWatch` reports it. An _obstacle_ is the main reason why the worker starts nothing at
+ * present. All times are by `Clock.elapsed`.
  *
  * @module
  */

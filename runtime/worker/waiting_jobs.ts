@@ -1,6 +1,6 @@
 /**
- * Shows the jobs feature which jobs are next in a worker's backlog. A _job_ is a message whose status,
- * progress and result are stored for its publisher to read.
+ * Shows the jobs feature which jobs are next in a worker's backlog. A _job_ is a message whose
+ * status, progress and result are stored for its publisher to read.
  *
  * @module
  */

@@ -1,6 +1,6 @@
 /**
- * Describes a worker to its operator: its entry in `health()`, why it is not ready, and the warnings
- * about stalls and idle slots. Nothing here changes what the worker does.
+ * Describes a worker to its operator: its entry in `health()`, why it is not ready, and the
+ * warnings about stalls and idle slots. Nothing here changes what the worker does.
  *
  * @module
  */

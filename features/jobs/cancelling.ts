@@ -26,18 +26,12 @@
  */
 
 import { NonRetriableError } from "../../core/errors.ts";
-import { projectionOf } from "../../core/projection.ts";
 import { decodeTimer } from "../companion/timers/timer.ts";
+import { lastCancelTime, readCreatedAt } from "./cancel_fields.ts";
 import { type Groups, type Part, partIdsIn } from "./groups.ts";
-import {
-  holdsId,
-  isFinal,
-  type JobRecord,
-  UNFINISHED_RETENTION_MS,
-  wasDropped,
-} from "./record_format.ts";
+import { isFinal, type JobRecord, UNFINISHED_RETENTION_MS, wasDropped } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
-import { belongsToOtherStart } from "./starts.ts";
+import { belongsToOtherStart, holdsId } from "./restart_fields.ts";
 
 const MAX_CONCURRENT_DROPS = 10;
 
@@ -133,25 +127,9 @@ export async function markDropped(
 }
 
 /**
- * Returns true if a message with a cancelled id is a new job: it was created after the dropped
- * message, and not before the last cancel. If either creation time is unknown, it returns false.
- * A split job knows the creation time of its message even before that is dropped.
- */
-export function isNewJobAfterCancel(record: JobRecord | undefined, body: Uint8Array): boolean {
-  return record?.state === "cancelled" && !precedesCancel(record, body) &&
-    (readCreatedAt(body) ?? 0) >
-      (record.droppedCreatedAt ?? record.group?.splitFrom?.createdAtMs ?? Infinity);
-}
-
-/** Returns true for a message that was created after a cancel which has met no message yet. */
-export function followsIdleCancel(record: JobRecord | undefined, body: Uint8Array): boolean {
-  return record?.state === "cancelled" && record.isDropped === true &&
-    record.droppedCreatedAt === undefined && (readCreatedAt(body) ?? 0) > lastCancelTime(record)!;
-}
-
-/**
- * Spends such a cancel on the message in `body`, and returns the error that dead-letters it. The
- * stored time is a millisecond before the message's, so that a redrive counts as a new job.
+ * Spends a cancel that has met no message yet on the message in `body`, and returns the error that
+ * dead-letters it. The stored time is a millisecond before the message's, so that a redrive counts
+ * as a new job.
  */
 export async function spendIdleCancel(
   records: Records,
@@ -164,44 +142,6 @@ export async function spendIdleCancel(
     `Cannot run job '${id}': its id was cancelled before this message was published. To run it, ` +
       "redrive it. To reuse a cancelled id, publish with jobs.publish()",
   );
-}
-
-/** Returns true if a message was created while a cancelled record, now expired, held its id. */
-export function precedesExpiry({ expiresAtMs }: JobRecord, body: Uint8Array): boolean {
-  return (readCreatedAt(body) ?? Infinity) < expiresAtMs;
-}
-
-/**
- * Returns true if the message was created before the last cancel of its id. This compares the
- * publisher's clock with the canceller's. A corrected job is often published within a millisecond
- * of the cancel, so equal times do not count as before.
- */
-export function precedesCancel(record: JobRecord | undefined, body: Uint8Array): boolean {
-  const cancelledAtMs = lastCancelTime(record);
-  return cancelledAtMs !== undefined && (readCreatedAt(body) ?? Infinity) < cancelledAtMs;
-}
-
-/**
- * Returns `cancelledAtMs` for a job that the message in `body` restarts. The time is capped at the
- * message's `created_at`, so that the message runs even if its publisher's clock is behind.
- */
-export function inheritedCancelTime(
-  replacedRecord: JobRecord | undefined,
-  body: Uint8Array,
-): number | undefined {
-  const cancelledAtMs = lastCancelTime(replacedRecord);
-  if (cancelledAtMs === undefined) return undefined;
-  return Math.min(cancelledAtMs, readCreatedAt(body) ?? Infinity);
-}
-
-/** A first cancel sets only `updatedAtMs`. A repeated cancel or a restart sets `cancelledAtMs`. */
-export function lastCancelTime(record: JobRecord | undefined): number | undefined {
-  if (record?.state !== "cancelled") return record?.cancelledAtMs;
-  return Math.max(record.updatedAtMs, record.cancelledAtMs ?? 0);
-}
-
-function readCreatedAt(body: Uint8Array): number | null | undefined {
-  return projectionOf(body)?.createdAtMs;
 }
 
 /**

@@ -12,7 +12,8 @@
 
 import { cancelJob, dropIfStillTimer } from "./cancelling.ts";
 import { type Groups, partIdsIn } from "./groups.ts";
-import { hasOutput, isFinal, type JobRecord, withoutHandlerData } from "./record_format.ts";
+import { hasOutput } from "./output_fields.ts";
+import { isFinal, type JobRecord, withoutHandlerData } from "./record_format.ts";
 import type { Edit, Records } from "./record_store.ts";
 
 /**

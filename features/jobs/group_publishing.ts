@@ -33,7 +33,8 @@ import {
   withMessageVersion,
 } from "./new_job.ts";
 import type { PartBuilder, PartOrigin } from "./new_parts.ts";
-import { type Group, isFinal, type JobRecord } from "./record_format.ts";
+import type { Group } from "./part_fields.ts";
+import { isFinal, type JobRecord } from "./record_format.ts";
 import type { Records, VersionedRecord, Write } from "./record_store.ts";
 import type { JobPublishOptions, JobState } from "./types.ts";
 

@@ -21,16 +21,10 @@ import type { TextEncryption } from "../../runtime/api/text_encryption.ts";
 import { type Groups, type Part, statusesOf } from "./groups.ts";
 import type { JobRun } from "./job_run.ts";
 import { Opener } from "./opening.ts";
+import { type HandlerOutput, hasOutput, toStorable } from "./output_fields.ts";
 import { assertPartsAreDone, partsGoneError, partsUnreadableError } from "./part_check.ts";
 import { guardResults } from "./part_results.ts";
-import {
-  type HandlerOutput,
-  hasOutput,
-  isFinal,
-  type JobRecord,
-  toStorable,
-  toStoredMessage,
-} from "./record_format.ts";
+import { isFinal, type JobRecord, toStoredMessage } from "./record_format.ts";
 import type { Records } from "./record_store.ts";
 import { restartIf } from "./restarting.ts";
 import { Sealed } from "./sealed.ts";

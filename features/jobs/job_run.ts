@@ -17,12 +17,11 @@ import type { JobTransactionState } from "../../internal/util/job_transaction.ts
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { MAX_DELAY_MS } from "../../runtime/api/retry.ts";
 import { versionOf } from "../companion/timers/versions.ts";
-import { precedesCancel } from "./cancelling.ts";
+import { precedesCancel } from "./cancel_fields.ts";
 import type { Part } from "./groups.ts";
 import { lostMessageFlag } from "./lost_messages.ts";
+import { type HandlerOutput, hasOutput } from "./output_fields.ts";
 import {
-  type HandlerOutput,
-  hasOutput,
   isFinal,
   type JobRecord,
   lifetimeOf,

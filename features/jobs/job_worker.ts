@@ -28,20 +28,15 @@ import type { MessageContext, SaveProgress, WaitingJobs } from "../../runtime/ap
 import type { ClientInternals } from "../../runtime/api/internals.ts";
 import { isFinalFailure, requestedDelayMs } from "../../runtime/delivery/decide.ts";
 import { toDependencyError } from "../../runtime/delivery/outage.ts";
-import {
-  followsIdleCancel,
-  isNewJobAfterCancel,
-  markDropped,
-  precedesExpiry,
-  spendIdleCancel,
-} from "./cancelling.ts";
+import { followsIdleCancel, isNewJobAfterCancel, precedesExpiry } from "./cancel_fields.ts";
+import { markDropped, spendIdleCancel } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
 import { HandlerCalls, idInUseError, type JobRoute, tryStoreResult } from "./handler_calls.ts";
 import { JobRun, type RunChange } from "./job_run.ts";
 import type { PartBuilder } from "./new_parts.ts";
+import { hasOutput } from "./output_fields.ts";
 import { PartExpiry } from "./part_expiry.ts";
 import {
-  hasOutput,
   isFinal,
   isUsableId,
   type JobRecord,

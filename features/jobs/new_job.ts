@@ -10,16 +10,11 @@ import type { NewMessage } from "../../runtime/api/internals.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { isUncertain } from "../companion/store/store_calls.ts";
-import { inheritedCancelTime } from "./cancelling.ts";
+import { inheritedCancelTime } from "./cancel_fields.ts";
 import { mayLackMessage } from "./lost_messages.ts";
-import {
-  holdsId,
-  isFinal,
-  type JobRecord,
-  statusOf,
-  UNFINISHED_RETENTION_MS,
-} from "./record_format.ts";
+import { isFinal, type JobRecord, statusOf, UNFINISHED_RETENTION_MS } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
+import { holdsId } from "./restart_fields.ts";
 import { addMessageVersion } from "./starts.ts";
 import type { JobPublishOptions } from "./types.ts";
 

@@ -19,7 +19,7 @@ import {
   type Message,
   type PreparedMessage,
 } from "./new_job.ts";
-import { resultLimitOfParts } from "./record_format.ts";
+import { resultLimitOfParts } from "./output_fields.ts";
 import type { Records, Write } from "./record_store.ts";
 import type { JobPart } from "./types.ts";
 

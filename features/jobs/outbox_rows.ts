@@ -36,13 +36,13 @@ import { uuid } from "../../core/uuid.ts";
 import { JOB_ROW_QUEUE } from "../../internal/util/job_row_queue.ts";
 import type { Outbox, OutboxDetails, OutboxRecord } from "../../outbox/mod.ts";
 import type { NewMessage } from "../../runtime/api/internals.ts";
-import { lastCancelTime } from "./cancelling.ts";
+import { lastCancelTime } from "./cancel_fields.ts";
 import { type Message, type PreparedMessage, type Restart, shouldStart } from "./new_job.ts";
 import { keyInTransactionError, transactionError } from "./option_checks.ts";
 import { isFinal, type JobRecord } from "./record_format.ts";
 import type { VersionedRecord } from "./record_store.ts";
+import { belongsToOtherStart } from "./restart_fields.ts";
 import { findRunInTransaction } from "./running_jobs.ts";
-import { belongsToOtherStart } from "./starts.ts";
 import type { JobPublishOptions } from "./types.ts";
 
 const ROW_HEADER = "bq-job-row";

@@ -12,7 +12,8 @@ import { NonRetriableError } from "../../core/errors.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { DUE_MEMBER } from "../companion/timers/timer.ts";
 import { DEFAULT_DEADLINE_MS, endedFlagsOf, type Part } from "./groups.ts";
-import { type Group, isFinal, wasDropped } from "./record_format.ts";
+import type { Group } from "./part_fields.ts";
+import { isFinal, wasDropped } from "./record_format.ts";
 import { partsRunningError } from "./redrive_wait.ts";
 import { seedIn } from "./split_messages.ts";
 

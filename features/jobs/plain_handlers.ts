@@ -14,8 +14,9 @@ import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import { sleep } from "../../internal/util/timeouts.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
-import { holdsId, isUsableId } from "./record_format.ts";
+import { isUsableId } from "./record_format.ts";
 import type { Records } from "./record_store.ts";
+import { holdsId } from "./restart_fields.ts";
 
 /** The longest that a message waits for its record. */
 const READ_WAIT_MS = 1_000;

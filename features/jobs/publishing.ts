@@ -55,8 +55,9 @@ import {
   withSpentRow,
 } from "./outbox_rows.ts";
 import { PendingSend } from "./pending_send.ts";
-import { holdsId, type JobRecord } from "./record_format.ts";
+import type { JobRecord } from "./record_format.ts";
 import type { Records, VersionedRecord, Write } from "./record_store.ts";
+import { holdsId } from "./restart_fields.ts";
 import { type RepeatResult, sendOrRepeat } from "./sending_writes.ts";
 import type { JobPublishOptions } from "./types.ts";
 

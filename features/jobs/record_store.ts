@@ -31,11 +31,11 @@ import type {
   TimerSwap,
 } from "../companion/store/store.ts";
 import { CALL_TIMEOUT_MS } from "../companion/store/store_calls.ts";
+import { keptUntilMs } from "./cancel_fields.ts";
 import {
   decodeRecord,
   encodeRecord,
   type JobRecord,
-  keptUntilMs,
   recordIdOf,
   withoutHandlerData,
 } from "./record_format.ts";

@@ -13,7 +13,7 @@
 import type { StoredTimer } from "../companion/store/store.ts";
 import { MAX_POSTPONED_MS, type Timer } from "../companion/timers/timer.ts";
 import { versionOf } from "../companion/timers/versions.ts";
-import { precedesCancel } from "./cancelling.ts";
+import { precedesCancel } from "./cancel_fields.ts";
 import { type JobRecord, UNFINISHED_RETENTION_MS } from "./record_format.ts";
 import type { Edit, Records } from "./record_store.ts";
 import { isForeignTo, seedOf } from "./split_messages.ts";

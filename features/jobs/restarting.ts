@@ -7,13 +7,13 @@
 
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { versionOf } from "../companion/timers/versions.ts";
-import { inheritedCancelTime } from "./cancelling.ts";
+import { inheritedCancelTime } from "./cancel_fields.ts";
 import { eraseReplacedParts } from "./erasing.ts";
 import { lostMessageFlag } from "./lost_messages.ts";
-import { expiryOf, holdsId, type JobRecord } from "./record_format.ts";
+import { expiryOf, type JobRecord } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
+import { belongsToOtherStart, holdsId } from "./restart_fields.ts";
 import { seedIn } from "./split_messages.ts";
-import { belongsToOtherStart } from "./starts.ts";
 
 /**
  * Returns true if a failure no longer holds its id, but its version would still keep this message

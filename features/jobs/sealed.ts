@@ -18,6 +18,16 @@ export class Sealed {
   }
 }
 
+/** The fields of a record that say how a _part_ (a job that its parent waits for) is encrypted. */
+export interface EncryptionFields {
+  /** For a part that an encrypted job has created on its own queue. See `sealing.ts`. */
+  readonly inheritsEncryption?: true | undefined;
+  /** For any other part of an encrypted job: what identifies that job's handler. */
+  readonly encryptedParent?: { readonly urn: string; readonly queue: string } | undefined;
+  /** For a part with an encrypted result: true once no parent needs it. See `toStoredForm`. */
+  readonly isJoined?: true;
+}
+
 const FIELDS = ["result", "progress", "lastProgress"] as const;
 
 /** The `resultError` beside a stored ciphertext. Stored records contain it, so never change it. */
@@ -29,10 +39,9 @@ type Ciphertexts = Partial<Record<typeof FIELDS[number], string>>;
 /** A record, or the status in its field `previous`, as it is stored. */
 type StoredValues = Values & { readonly sealed?: Ciphertexts };
 
-interface SealableRecord extends Values {
+interface SealableRecord extends Values, EncryptionFields {
   readonly resultError?: string | undefined;
   readonly parentId?: string | undefined;
-  readonly isJoined?: true;
   readonly expiresAtMs: number;
   readonly previous?: Values | undefined;
 }

@@ -21,7 +21,8 @@ import { markSupportOf, type ToolContext } from "../../runtime/api/marks.ts";
 import type { Plugin, PublishContext } from "../../runtime/api/plugin.ts";
 import type { TextEncryption } from "../../runtime/api/text_encryption.ts";
 import { toDependencyError } from "../../runtime/delivery/outage.ts";
-import type { HandlerOutput, JobRecord } from "./record_format.ts";
+import type { HandlerOutput } from "./output_fields.ts";
+import type { JobRecord } from "./record_format.ts";
 import { stringifyStored } from "./record_json.ts";
 import { Sealed } from "./sealed.ts";
 

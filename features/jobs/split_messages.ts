@@ -13,7 +13,7 @@ import { PARTS_MEMBER } from "../../core/contract.ts";
 import { decodeUtf8Lossy } from "../../core/text.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import { isFinal, type JobRecord } from "./record_format.ts";
-import { belongsToOtherStart } from "./starts.ts";
+import { belongsToOtherStart } from "./restart_fields.ts";
 
 /**
  * What a message is to a job's record:

@@ -17,15 +17,15 @@ import { tickIn } from "../../internal/util/tick_meta.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { isFullError } from "../../transports/kit/rules.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
-import { precedesCancel } from "./cancelling.ts";
+import { precedesCancel } from "./cancel_fields.ts";
 import { DEFAULT_DEADLINE_MS, initialDeadline, newGroup, partIdsOf } from "./groups.ts";
 import type { JobRun } from "./job_run.ts";
 import { computeDueTime, type PreparedMessage } from "./new_job.ts";
 import type { PartBuilder } from "./new_parts.ts";
 import { checkParts } from "./option_checks.ts";
 import { copyAsParent } from "./parent_copy.ts";
+import type { Group } from "./part_fields.ts";
 import {
-  type Group,
   type JobRecord,
   MAX_ID_LENGTH,
   UNFINISHED_RETENTION_MS,
@@ -33,8 +33,8 @@ import {
 } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import type { Renewals } from "./renewals.ts";
+import { belongsToOtherStart } from "./restart_fields.ts";
 import { roleOf } from "./split_messages.ts";
-import { belongsToOtherStart } from "./starts.ts";
 import { awaitStore, throwStoreOutage } from "./store_waits.ts";
 import type { JobPart } from "./types.ts";
 

@@ -14,7 +14,6 @@
 import { JOB_SUFFIX, VERSION_MEMBER } from "../../internal/util/message_version.ts";
 import type { Link } from "../companion/link.ts";
 import { withMeta } from "../companion/timers/versions.ts";
-import type { JobRecord } from "./record_format.ts";
 
 /** Adds a new version to an encoded message. It runs after plugins, which may replace `meta`. */
 export function addMessageVersion(
@@ -23,16 +22,4 @@ export function addMessageVersion(
 ): { body: Uint8Array; messageVersion: string } {
   const messageVersion = writer.nextVersion() + JOB_SUFFIX;
   return { body: withMeta(body, VERSION_MEMBER, messageVersion), messageVersion };
-}
-
-/**
- * Returns true if the record belongs to a different start than the message.
- * `message.messageVersion` may be a getter that decodes the body, so it is read only if the record
- * has a version.
- */
-export function belongsToOtherStart(
-  record: JobRecord | undefined,
-  message: { readonly messageVersion?: string | undefined },
-): boolean {
-  return record?.messageVersion !== undefined && record.messageVersion !== message.messageVersion;
 }

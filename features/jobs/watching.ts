@@ -14,10 +14,10 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { raceAbort } from "../../internal/util/timeouts.ts";
 import { closedError } from "../../transports/kit/rules.ts";
 import type { CommittedJobs, JobView } from "./committed_jobs.ts";
-import { holdsId, isFinal, type JobRecord, statusOf } from "./record_format.ts";
+import { isFinal, type JobRecord, statusOf } from "./record_format.ts";
 import { stringifyStored } from "./record_json.ts";
 import type { Records } from "./record_store.ts";
-import { belongsToOtherStart } from "./starts.ts";
+import { belongsToOtherStart, holdsId } from "./restart_fields.ts";
 import type { JobStatus, JobWatchOptions } from "./types.ts";
 
 const MIN_INTERVAL_MS = 4;

@@ -117,6 +117,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "erasing.ts",
     "groups.ts",
     "outbox_rows.ts",
+    "output_fields.ts",
     "record_format.ts",
     "record_store.ts",
     "redriving.ts",

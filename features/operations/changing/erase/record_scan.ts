@@ -5,7 +5,8 @@
  * @module
  */
 
-import { hasOutput, isFinal, type JobRecord } from "../../../jobs/record_format.ts";
+import { hasOutput } from "../../../jobs/output_fields.ts";
+import { isFinal, type JobRecord } from "../../../jobs/record_format.ts";
 import type { Records } from "../../../jobs/record_store.ts";
 import { END_MS, JobScan, type Position } from "../../reading/job_scan.ts";
 import type { Erasure } from "./context.ts";

@@ -139,8 +139,7 @@ export async function planRetryJobs(
   );
   // A parent that has not failed has no dead letter, but its parts may have some.
   if (namedJob?.group && namedJob.state !== "failed") await choice.addPartsOf(id!);
-  choice.skipReplacedParts();
-  if (max !== undefined) choice.limitTo(max, countParts);
+  choice.finish(max, countParts);
 
   const retries = [...choice.taken.values()];
   const sampleLetters = retries.slice(0, SAMPLE_SIZE).map(({ letter }) => letter);

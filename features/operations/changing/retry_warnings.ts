@@ -23,7 +23,7 @@ export function parentWarnings(
   // A redriven part stays `failed` until it starts, so it looks like one whose dead letter is lost.
   const { dropped = [], maybeQueued = [] } = Object.groupBy(
     choice.unretriableParts,
-    (id) => wasDropped(choice.recordsById.get(id)) ? "dropped" : "maybeQueued",
+    (id) => wasDropped(choice.jobs.get(id)) ? "dropped" : "maybeQueued",
   );
   return [
     ...dropped.length > 0
@@ -52,14 +52,16 @@ function omittedParentWarnings(
   retriedIds: ReadonlySet<string>,
   queues: readonly string[] | undefined,
 ): string[] {
-  const { recordsById } = choice;
+  const { jobs } = choice;
   // The topmost ancestor comes first, because its retry takes the others along.
-  const ancestorIds = new Set([...retriedIds].flatMap((id) => choice.ancestorsOf(id).reverse()));
+  const ancestorIds = new Set(
+    [...retriedIds].flatMap((id) => choice.jobs.ancestorsOf(id).reverse()),
+  );
   const omittedIds = [...ancestorIds].filter((id) =>
-    !retriedIds.has(id) && recordsById.get(id)!.state === "failed"
+    !retriedIds.has(id) && jobs.get(id)!.state === "failed"
   );
   if (omittedIds.length === 0) return [];
-  const names = omittedIds.filter((id) => isInQueues(queues, recordsById.get(id)!))
+  const names = omittedIds.filter((id) => isInQueues(queues, jobs.get(id)!))
     .slice(0, MAX_NAMES).map((id) => `'${id}'`).join(" and ");
   return [
     `The plan retries parts of jobs, but omits ${omittedIds.length} of their failed parent jobs` +
@@ -84,7 +86,10 @@ function missingPartWarnings(
     if (obstacle === undefined) continue;
     // A part cannot be published on its own, so name the topmost job that fails with it.
     const { id } = retry.letter;
-    obstacleById.set(choice.ancestorsOf(id).findLast((id) => retriedIds.has(id)) ?? id, obstacle);
+    obstacleById.set(
+      choice.jobs.ancestorsOf(id).findLast((id) => retriedIds.has(id)) ?? id,
+      obstacle,
+    );
   }
   const [first] = obstacleById;
   if (first === undefined) return [];
@@ -105,10 +110,10 @@ function findObstacle(
 ): string | undefined {
   if (!isParent) return undefined;
   for (const partId of partIdsOf(record!.group!)) {
-    const state = choice.recordsById.get(partId)?.state;
+    const state = choice.jobs.get(partId)?.state;
     if (state === undefined) return `the part '${partId}' has expired`;
     if (state === "cancelled") return `the part '${partId}' was cancelled`;
-    if (choice.unretriableParts.has(partId) && wasDropped(choice.recordsById.get(partId))) {
+    if (choice.unretriableParts.has(partId) && wasDropped(choice.jobs.get(partId))) {
       return `the part '${partId}' was dropped`;
     }
   }

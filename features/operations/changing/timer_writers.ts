@@ -3,66 +3,35 @@
  * store alongside the broker. A _tick_ is a schedule's message, which also waits as a timer. A
  * _parked_ timer has been set aside because it cannot be published.
  *
- * A plan to drop or send timers remembers a hash of each selected timer. Its `apply` reads the
- * timers again and changes those whose hash it knows, so it skips any that have been replaced.
+ * This file says what each operation does to a batch of timers. `timer_plans.ts` builds the plans.
  *
  * @module
  */
 
-import { encodeUtf8 } from "../../../core/text.ts";
-import { codeOf } from "../../../core/thrown.ts";
-import {
-  abortSignal,
-  callable,
-  checkOptions,
-  plainName,
-} from "../../../internal/util/option_checks.ts";
+import { abortSignal, callable, checkOptions } from "../../../internal/util/option_checks.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
-import {
-  dropTimers,
-  isReadable,
-  type ListedTimer,
-  sendTimers,
-  timerPages,
-  waitingTick,
-} from "../../companion/timer_changes.ts";
-import { Records } from "../../jobs/record_store.ts";
-import { batchSizeOf, throttle } from "../../redrive/batch.ts";
-import type { Source } from "../../redrive/source.ts";
+import { dropTimers, sendTimers, waitingTick } from "../../companion/timer_changes.ts";
 import { requireClient } from "../model/client_of.ts";
-import { describeAncestors, startingParentIds, UNKNOWN_PARENTS } from "./ancestor_words.ts";
-import { type DroppedJobs, planJobFailures } from "./dropped_jobs.ts";
 import { sendExtraTicks } from "./extra_ticks.ts";
-import { isQueueAllowed } from "../filter/access.ts";
 import { compileFilter } from "../filter/match.ts";
 import { exportLine } from "../model/lines.ts";
 import { LeftBehind } from "../reading/left_behind.ts";
 import { explainNoMatch, LOOK_CHECKS } from "../reading/look.ts";
-import { digest, type FoundMessage, ParsedMessage } from "../model/message.ts";
-import {
-  applyOnce,
-  checkMaxOption,
-  type Plan,
-  SAMPLE_SIZE,
-  tally,
-  type Write,
-} from "../model/plan.ts";
-import { liveTicks, type Match, waitingParents } from "./timer_exceptions.ts";
-import { createRefMatcher } from "./plan_scan.ts";
-import { Review } from "./review.ts";
+import { applyOnce, checkMaxOption, type Plan } from "../model/plan.ts";
+import { scanTimers, toExportLines, toMessage } from "./planned_timers.ts";
 import { untilAborted } from "../reading/timers.ts";
-import { findWaitingAncestors, type WaitingAncestor } from "./waiting_ancestors.ts";
+import {
+  buildDropPlan,
+  type ChangeTimers,
+  createTimerWrite,
+  draftSendPlan,
+} from "./timer_plans.ts";
 import { checkRefList, type DropOptions, type WriterOptions } from "./writers.ts";
 
 /** Options that select timers. `signal` aborts the planning or the export. */
 export type TimerOptions = Pick<WriterOptions, "where" | "max" | "signal">;
 
-/** Drops or sends a batch of timers, and returns an error for each timer that failed. */
-type ChangeTimers = (timers: readonly ListedTimer[], source: Source) => Promise<readonly Error[]>;
-
-/** The number of matching timers whose job records are read in one call. */
-const MATCHES_PER_READ = 100;
 /** Maximum number of timers removed per store call. With its ancestors, a batch can have more. */
 const MAX_TIMERS_PER_DROP = 500;
 
@@ -90,7 +59,7 @@ export async function planDropTimers(
 ): Promise<Plan> {
   const checks = { ...TIMER_CHECKS, keep: callable, refs: checkRefList };
   const { keep, ...timerOptions } = checkOptions(options, checks);
-  return await buildPlan(bq, queue, timerOptions, "drop", async (timers) => {
+  return await buildDropPlan(bq, queue, timerOptions, async (timers) => {
     await keep?.(toExportLines(bq, timers));
     const records = timers.map(({ record }) => record);
     while (records.length > 0) {
@@ -128,7 +97,11 @@ export async function planSendTimers(
       : [];
     return [...errors, ...await sendExtraTicks(bq, futureTicks, source)];
   };
-  return await buildPlan(bq, queue, checkOptions(options, TIMER_CHECKS), "now", send);
+  const validOptions = checkOptions(options, TIMER_CHECKS);
+  const timers = scanTimers(bq, queue, validOptions.signal);
+  const { description, planned } = await draftSendPlan(bq, queue, validOptions, timers);
+  const write = createTimerWrite(bq, planned, send);
+  return { ...description, apply: applyOnce(bq, queue, planned.size, write) };
 }
 
 /**
@@ -148,17 +121,21 @@ export async function planRunSchedule(
 ): Promise<Plan> {
   const { signal } = checkOptions(options, { signal: abortSignal });
   const tick = await untilAborted(waitingTick(await linkOf(requireClient(bq)), name), signal);
-  const send: ChangeTimers = (ticks, source) => sendExtraTicks(bq, ticks, source);
-  const plan = await buildPlan(bq, tick.target, { signal }, "now", send, [tick]);
-  // Replace the usual `apply`, which reads the timers again. A frequent schedule's tick may
-  // already have been sent by the time the operator has reviewed the plan.
-  const apply = applyOnce(bq, tick.target, plan.count, async function* (source, _rate, stop) {
-    if (stop.aborted) return;
-    const errors = await send([tick], source);
-    yield { done: 1 - errors.length, failed: errors.length, errors };
-  });
+  const { description } = await draftSendPlan(bq, tick.target, { signal }, [tick]);
+  // Do not read the timers again, as other plans do. A frequent schedule's tick may already have
+  // been sent by the time the operator has reviewed the plan.
+  const apply = applyOnce(
+    bq,
+    tick.target,
+    description.count,
+    async function* (source, _rate, stop) {
+      if (stop.aborted) return;
+      const errors = await sendExtraTicks(bq, [tick], source);
+      yield { done: 1 - errors.length, failed: errors.length, errors };
+    },
+  );
   return {
-    ...plan,
+    ...description,
     notes: [
       `This sends an extra tick of the schedule '${name}'. The next scheduled tick is not ` +
       "affected.",
@@ -197,240 +174,4 @@ export async function* exportTimers(
   }
   explainNoMatch(bq, selection);
   await omittedState.warn(bq, signal);
-}
-
-function toMessage(bq: BabelQueue, timer: ListedTimer): ParsedMessage {
-  return new ParsedMessage(timer.target, timer, bq.internals.limits);
-}
-
-function toExportLines(bq: BabelQueue, timers: readonly ListedTimer[]): string[] {
-  return timers.map((timer) => exportLine(toMessage(bq, timer), bq.transport.name));
-}
-
-/** Hashes a timer's id and version to 16 characters, so that a plan can hold a million of them. */
-function hashTimer({ record: { id, version } }: ListedTimer): string {
-  return digest([encodeUtf8(`${id} ${version}`)]);
-}
-
-/**
- * Yields each of a queue's timers once. A worker that claims a due timer moves it to a later
- * position in the store, where the scan could read it again, so the scan remembers due timers.
- */
-async function* scanTimers(
-  bq: BabelQueue,
-  queue: string,
-  signal: AbortSignal | undefined,
-): AsyncGenerator<ListedTimer> {
-  plainName("queue", queue);
-  const seenDueTimers = new Set<string>();
-  // Also adds a due timer to `seenDueTimers`. If the set grows, the timer had not been seen.
-  const isNew = (timer: ListedTimer): boolean =>
-    timer.dueAtMs > bq.internals.clock.now() ||
-    seenDueTimers.size < seenDueTimers.add(hashTimer(timer)).size;
-  for await (const page of timerPages(await linkOf(bq), queue, isNew)) {
-    signal?.throwIfAborted();
-    yield* page;
-  }
-}
-
-/**
- * Scans `timers` and returns a plan that applies `change` to those that match the filter. The
- * action `now` sends timers to the broker immediately. A `drop` needs no broker connection.
- */
-async function buildPlan(
-  bq: BabelQueue,
-  queue: string,
-  { where, max = Infinity, signal, refs }: TimerOptions & Pick<DropOptions, "refs">,
-  action: "drop" | "now",
-  change: ChangeTimers,
-  timers: AsyncIterable<ListedTimer> | readonly ListedTimer[] = scanTimers(bq, queue, signal),
-): Promise<Plan> {
-  const nowMs = requireClient(bq).internals.clock.now();
-  const selection = compileFilter(where, nowMs);
-  const review = new Review(bq, { signal });
-  const plannedHashes = new Set<string>();
-  const skippedByReason = new Map<string, number>();
-  const countByTarget = new Map<string, number>();
-  const sample: FoundMessage[] = [];
-  const notes = new Set<string>();
-  let examinedCount = 0;
-  const exceptions = action === "now" ? waitingParents(bq, where) : liveTicks(bq);
-  const limit = Math.min(max, selection.max, refs?.length ?? Infinity);
-  const claimRef = refs ? createRefMatcher(refs) : () => true;
-  /** Yields the timers to change. It reads no further than the plan's limit requires. */
-  async function* selectTimers(): AsyncGenerator<Match> {
-    const matches: Match[] = [];
-    for await (const timer of timers) {
-      const message = toMessage(bq, timer);
-      examinedCount++;
-      if (!selection.matches(message) || !claimRef(message)) continue;
-      matches.push({ timer, message });
-      if (matches.length < Math.min(MATCHES_PER_READ, limit - plannedHashes.size)) continue;
-      yield* await exceptions.filter(matches.splice(0));
-    }
-    yield* await exceptions.filter(matches);
-  }
-  for await (const { timer, message } of selectTimers()) {
-    if (action === "now") {
-      if (!isReadable(timer)) {
-        tally(skippedByReason, "unreadable");
-        continue;
-      }
-      tally(countByTarget, timer.target);
-      // The review checks a timer's target queue as it does for a line of an import.
-      review.addImport(message);
-    }
-    if (timer.dueAtMs <= nowMs && timer.parked === undefined) {
-      notes.add(
-        "Some of these timers are already due. If a worker is sending a timer right now, its " +
-          "message will arrive regardless of this plan.",
-      );
-    }
-    if (timer.target !== queue) {
-      notes.add(
-        `Some of these timers belong to '${timer.target}', so this plan affects all of its ` +
-          "subscribers.",
-      );
-    }
-    if (timer.isTick && action === "now" && timer.dueAtMs > nowMs) {
-      notes.add(
-        "Some of these timers are a schedule's next tick (its next run). This plan sends an " +
-          "extra tick now, and the scheduled tick is still sent when it is due.",
-      );
-    } else if (timer.isTick) {
-      notes.add(
-        "Some of these timers are a schedule's next tick (its next run). Only that tick is " +
-          "affected: the schedule continues with the following tick.",
-      );
-    }
-    if (sample.length < SAMPLE_SIZE) sample.push(message.toFoundMessage());
-    if (plannedHashes.add(hashTimer(timer)).size >= limit) break;
-  }
-  selection.assertNoNearMiss();
-  const reviewFindings = await review.result(examinedCount);
-  const jobs = action === "drop" && plannedHashes.size > 0 ? await planJobFailures(bq, signal) : {};
-  // A second filter, because `selection` draws its warnings from the messages that it tests.
-  const parentFilter = compileFilter(where, nowMs);
-  const planParent = ({ timer, record, fate }: WaitingAncestor): boolean => {
-    if (timer === undefined) return false;
-    if (plannedHashes.has(hashTimer(timer))) return true;
-    const mayDrop = fate === "starts" && plannedHashes.size < limit &&
-      isQueueAllowed(bq, record.queue);
-    const message = toMessage(bq, timer);
-    if (!mayDrop || !parentFilter.matches(message) || !claimRef(message)) return false;
-    plannedHashes.add(hashTimer(timer));
-    examinedCount++;
-    if (sample.length < SAMPLE_SIZE) sample.push(message.toFoundMessage());
-    return true;
-  };
-  const ancestors = jobs.failJobs
-    ? await planParents(bq, queue, plannedHashes, planParent, signal)
-    : [];
-  async function* exportLines(): AsyncGenerator<string> {
-    const batches = takePlannedTimers(bq, queue, new Set(plannedHashes), jobs, Infinity);
-    for await (const batch of batches) yield* toExportLines(bq, batch);
-  }
-  return {
-    action,
-    timers: true,
-    queue,
-    count: plannedHashes.size,
-    examined: examinedCount,
-    skipped: Object.fromEntries(skippedByReason),
-    targets: Object.fromEntries(countByTarget),
-    sample,
-    ...reviewFindings,
-    warnings: [
-      ...reviewFindings.warnings,
-      ...exceptions.warnings(),
-      ...selection.warnings,
-      ...jobs.warnings ?? [],
-      ...ancestors ? describeAncestors(bq, ancestors) : [UNKNOWN_PARENTS],
-    ],
-    notes: [...notes, ...jobs.notes ?? []],
-    ...action === "drop" &&
-      { startingParentIds: startingParentIds(bq, ancestors ?? []), exportLines },
-    apply: applyOnce(
-      bq,
-      queue,
-      plannedHashes.size,
-      createTimerWrite(bq, plannedHashes, change, jobs),
-      action === "now",
-    ),
-  };
-}
-
-/**
- * Offers each waiting ancestor of the planned jobs to `planParent`, and returns them all, or
- * undefined if the records may not be read. It reads the timers again, because a plan does not keep
- * their ids.
- */
-async function planParents(
-  bq: BabelQueue,
-  queue: string,
-  plannedHashes: ReadonlySet<string>,
-  planParent: (ancestor: WaitingAncestor) => boolean,
-  signal: AbortSignal | undefined,
-): Promise<WaitingAncestor[] | undefined> {
-  const link = await linkOf(bq);
-  async function* plannedIds(): AsyncGenerator<string[]> {
-    const unseen = new Set(plannedHashes);
-    for await (const page of timerPages(link, queue, (timer) => unseen.delete(hashTimer(timer)))) {
-      signal?.throwIfAborted();
-      yield page.map((timer) => toMessage(bq, timer).id);
-      if (unseen.size === 0) return;
-    }
-  }
-  try {
-    const options = { alsoEnds: planParent, signal };
-    return await findWaitingAncestors(new Records(link), plannedIds(), options);
-  } catch (error) {
-    // Credentials created only for drops may not be allowed to read records.
-    if (codeOf(error) !== "unsupported") throw error;
-    return undefined;
-  }
-}
-
-/**
- * Rereads the timers, and yields the planned ones in batches, which may be empty. It deletes each
- * from `plannedHashes`. Every batch comes from a fresh read, so that no batch is stale.
- */
-async function* takePlannedTimers(
-  bq: BabelQueue,
-  queue: string,
-  plannedHashes: Set<string>,
-  jobs: DroppedJobs,
-  rate: number,
-): AsyncGenerator<ListedTimer[]> {
-  const takeIfPlanned = (timer: ListedTimer): boolean => plannedHashes.delete(hashTimer(timer));
-  const link = await linkOf(bq);
-  const records = new Records(link);
-  for await (const page of timerPages(link, queue, takeIfPlanned, batchSizeOf(rate))) {
-    // Failing a job can start its parent, so the parent's timer must be gone by then.
-    const ancestors = jobs.failJobs && page.length > 0 && plannedHashes.size > 0
-      ? await findWaitingAncestors(records, [page.map((timer) => toMessage(bq, timer).id)])
-      : [];
-    yield [...page, ...ancestors.flatMap(({ timer }) => timer ?? []).filter(takeIfPlanned)];
-    if (plannedHashes.size === 0) return;
-  }
-}
-
-function createTimerWrite(
-  bq: BabelQueue,
-  plannedHashes: Set<string>,
-  change: ChangeTimers,
-  jobs: DroppedJobs,
-): Write {
-  return async function* (source, rate, stop) {
-    for await (const batch of takePlannedTimers(bq, source.queue, plannedHashes, jobs, rate)) {
-      if (stop.aborted) return;
-      if (batch.length === 0) continue;
-      const startMs = source.clock.elapsed();
-      const errors = await change(batch, source);
-      const jobErrors = await jobs.failJobs?.(batch.map((timer) => toMessage(bq, timer))) ?? [];
-      const failed = errors.length;
-      yield { done: batch.length - failed, failed, errors: [...errors, ...jobErrors] };
-      await throttle(source, rate, batch.length, startMs, stop);
-    }
-  };
 }

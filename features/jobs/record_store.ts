@@ -21,7 +21,8 @@ import { sleep } from "../../internal/util/timeouts.ts";
 import { ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { CallKind } from "../companion/store/call_kinds.ts";
-import { CallBatcher, type Ticket } from "../companion/store/call_line.ts";
+import type { Ticket } from "../companion/store/call_lane.ts";
+import { CallBatcher } from "../companion/store/call_line.ts";
 import { findInPieces } from "../companion/store/find_pieces.ts";
 import type { Link } from "../companion/link.ts";
 import type {

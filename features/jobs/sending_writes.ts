@@ -12,7 +12,8 @@
 import { asError, orUndefined } from "../../core/thrown.ts";
 import { outsideTrace, ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import type { Link } from "../companion/link.ts";
-import { CallBatcher, type Ticket } from "../companion/store/call_line.ts";
+import type { Ticket } from "../companion/store/call_lane.ts";
+import { CallBatcher } from "../companion/store/call_line.ts";
 import type { SendingSwap, SentMessage, StoredTimer, TimerSwap } from "../companion/store/store.ts";
 import { CALL_TIMEOUT_MS, isUncertain } from "../companion/store/store_calls.ts";
 import { decodeTimer } from "../companion/timers/timer.ts";

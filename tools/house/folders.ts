@@ -193,6 +193,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "fair/line_reader.ts",
     "link.ts",
     "store/call_kinds.ts",
+    "store/call_lane.ts",
     "store/call_line.ts",
     "store/find_pieces.ts",
     "store/store.ts",

@@ -182,7 +182,7 @@ export class Link implements CompanionLink {
   }
 
   get error(): Error | undefined {
-    return this.calls.error ?? this.releaser.refusals.values().next().value;
+    return this.calls.error ?? this.releaser.refusals.values().next().value?.error;
   }
 
   isStuck(queue: string): boolean {

@@ -2,8 +2,8 @@
  * Defines what a cancel leaves in a job's stored _record_, and which messages that stops.
  *
  * Several messages can carry one id, so the rules compare a message's `created_at` with the time of
- * the cancel, and with that of the message which the cancel has _dropped_ (removed or acknowledged).
- * `cancelling.ts` writes these fields, and explains the steps of a cancel.
+ * the cancel, and with that of the message which the cancel has _dropped_ (removed or
+ * acknowledged). `cancelling.ts` writes these fields, and explains the steps of a cancel.
  *
  * @module
  */

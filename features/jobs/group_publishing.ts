@@ -18,7 +18,7 @@ import { decodeData } from "../../runtime/publish/body_change.ts";
 import { reportThrown } from "../../runtime/publish/publish_errors.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { decodeTimer } from "../companion/timers/timer.ts";
-import { withMeta } from "../companion/timers/versions.ts";
+import { withMeta } from "../companion/timers/with_meta.ts";
 import { eraseReplacedParts } from "./erasing.ts";
 import { type Groups, initialDeadline, isMissingParts, newGroup, partIdsOf } from "./groups.ts";
 import {

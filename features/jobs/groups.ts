@@ -23,7 +23,7 @@ import { sleep } from "../../internal/util/timeouts.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { decodeTimer, DUE_MEMBER, encodeTimer } from "../companion/timers/timer.ts";
-import { withMeta } from "../companion/timers/versions.ts";
+import { withMeta } from "../companion/timers/with_meta.ts";
 import type { Group } from "./part_fields.ts";
 import { isFinal, type JobRecord, statusOf, UNFINISHED_RETENTION_MS } from "./record_format.ts";
 import type { Edit, Records, VersionedRecord, Write } from "./record_store.ts";

@@ -1,6 +1,6 @@
 /**
- * Runs one attempt of a job: its plugins and its handler. If they throw, it stores what becomes of the
- * job, unless that is a final failure. `JobWorker` stores a success or a final failure.
+ * Runs one attempt of a job: its plugins and its handler. If they throw, it stores the job's retry
+ * or deferral. `JobWorker` stores a success or a final failure.
  *
  * `ctx["~run"]` is the worker's own state for the attempt. Its `reason` is set once it is aborted.
  *
@@ -44,7 +44,9 @@ export class JobAttempt {
     return this.#handling;
   }
 
-  /** Runs the plugins and the handler. Rethrows their error, unless the job is cancelled or split. */
+  /**
+   * Runs the plugins and the handler. Rethrows their error, unless the job is cancelled or split.
+   */
   async run(next: () => Promise<void>, retries: RetryRules): Promise<void> {
     const ctx = this.#ctx;
     const run = this.#run;

@@ -1,6 +1,6 @@
 /**
- * Reads the stored _record_ of a job whose message a worker has received. If the message is a new job
- * that reuses the id of a cancelled or failed one, it replaces the old record first.
+ * Reads the stored _record_ of a job whose message a worker has received. If the message is a new
+ * job that reuses the id of a cancelled or failed one, it replaces the old record first.
  *
  * @module
  */

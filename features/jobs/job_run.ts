@@ -37,7 +37,7 @@ import type { Sealer } from "./sealing.ts";
 import { isForeignTo, isOwnedBy, type Role, roleOf, seedIn } from "./split_messages.ts";
 
 export class JobRun implements ChangingRun, JobTransactionState {
-  // `HandlerCalls` and `HandlerValues` set these fields as the handler starts, runs and returns.
+  // These fields describe the handler's call, and are set as it starts, runs and returns.
   hasStarted = false;
   hasWarnedOfProgress = false;
   /** Set when the handler has returned. It is `{}` if the handler returned nothing. */

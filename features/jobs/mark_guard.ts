@@ -1,10 +1,12 @@
 /**
- * Has a job's result stored before its _mark_, which the idempotency plugin writes when a message is
- * handled. The plugin skips a marked message, so no later attempt could produce the result again.
- * The order cannot be kept if the handler has already committed the mark with `withTransaction`.
+ * Has a job's result stored before its _mark_, which the idempotency plugin writes when a message
+ * is handled. The plugin skips a marked message, so no later attempt could produce the result
+ * again. The order cannot be kept if the handler has already committed the mark with
+ * `withTransaction`.
  *
- * The plugin calls `beforeMark`. If no user code runs after the mark, the job is done. Otherwise only
- * the result is stored. If that write fails, the mark is _postponed_ until the job's last write.
+ * The plugin calls `beforeMark`. If no user code runs after the mark, the job is done. Otherwise
+ * only the result is stored. If that write fails, the mark is _postponed_ until the job's last
+ * write.
  *
  * @module
  */

@@ -22,7 +22,9 @@ export interface OutputFields extends Pick<JobStatus, "result" | "progress"> {
   readonly lastProgress?: unknown;
   /** `created_at` of the message whose handler reported the progress. */
   readonly progressCreatedAt?: number | undefined;
-  /** For a part: the limit of its result, if its siblings leave it less than a job's usual limit. */
+  /**
+   * For a part: the limit of its result, if its siblings leave it less than a job's usual limit.
+   */
   readonly maxResultBytes?: number | undefined;
 }
 

@@ -10,7 +10,7 @@ import { reemit, resetWithMetaLast } from "../../core/splice.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import type { Link } from "../companion/link.ts";
 import { copyOfDelivery, type Timer } from "../companion/timers/timer.ts";
-import { withMeta } from "../companion/timers/versions.ts";
+import { withMeta } from "../companion/timers/with_meta.ts";
 
 /** Returns a copy of the running message, with no attempts and with the `seed` of its parts. */
 export function copyAsParent(ctx: MessageContext, seed: string, link: Link): Timer["message"] {

@@ -1,6 +1,6 @@
 /**
- * Defines the fields of a job's stored _record_ that link a _parent_ with its _parts_, the jobs that
- * it waits for. A part can be a parent too. `groups.ts` keeps the counts up to date.
+ * Defines the fields of a job's stored _record_ that link a _parent_ with its _parts_, the jobs
+ * that it waits for. A part can be a parent too. `groups.ts` keeps the counts up to date.
  *
  * @module
  */

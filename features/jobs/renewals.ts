@@ -17,7 +17,7 @@ import { isWorkerd } from "../../internal/util/workerd.ts";
 import { MAX_DELAY_MS } from "../../runtime/api/retry.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { decodeTimer, DUE_MEMBER, encodeTimer } from "../companion/timers/timer.ts";
-import { withMeta } from "../companion/timers/versions.ts";
+import { withMeta } from "../companion/timers/with_meta.ts";
 import { DEFAULT_DEADLINE_MS, type Groups, isPartOf, type Part, partIdsIn } from "./groups.ts";
 import type { JobRun } from "./job_run.ts";
 import type { PartExpiry } from "./part_expiry.ts";

@@ -1,6 +1,6 @@
 /**
- * Defines the fields of a job's stored _record_ that let its id be used again. Each use of the id is a
- * _start_. `starts.ts` explains how the messages of different starts are told apart.
+ * Defines the fields of a job's stored _record_ that let its id be used again. Each use of the id
+ * is a _start_. `starts.ts` explains how the messages of different starts are told apart.
  *
  * @module
  */
@@ -19,9 +19,9 @@ export interface RestartFields {
 }
 
 /**
- * Returns false if a job's id is unused, or counts as unused because the job failed long enough ago.
- * That failure is kept only for `status`, lists and retries. It must not stop a publish or a cancel,
- * or be taken for the outcome of a message that has no record yet.
+ * Returns false if a job's id is unused, or counts as unused because the job failed long enough
+ * ago. That failure is kept only for `status`, lists and retries. It must not stop a publish or a
+ * cancel, or be taken for the outcome of a message that has no record yet.
  */
 export function holdsId<T extends RestartFields & Pick<JobStatus, "state">>(
   record: T | undefined,

@@ -13,7 +13,7 @@
 
 import { JOB_SUFFIX, VERSION_MEMBER } from "../../internal/util/message_version.ts";
 import type { Link } from "../companion/link.ts";
-import { withMeta } from "../companion/timers/versions.ts";
+import { withMeta } from "../companion/timers/with_meta.ts";
 
 /** Adds a new version to an encoded message. It runs after plugins, which may replace `meta`. */
 export function addMessageVersion(

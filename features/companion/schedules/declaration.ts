@@ -19,49 +19,28 @@
 
 import { BabelQueueError } from "../../../core/errors.ts";
 import { checkOptions, oneOf } from "../../../internal/util/option_checks.ts";
-import { tickMeta } from "../../../internal/util/tick_meta.ts";
 import type { ClientInternals } from "../../../runtime/api/internals.ts";
 import { PUBLISH_CHECKS } from "../../../runtime/api/publish_options.ts";
-import type { CompanionHost, DeclaredSchedule } from "../../../runtime/delivery/companion_link.ts";
-import { hashOf } from "../store/hash.ts";
-import type { Names } from "../store/names.ts";
-import { KEPT_MS, type StoredTimer, type TimerVersion } from "../store/store.ts";
-import type { StoreCalls } from "../store/store_calls.ts";
-import { DUE_MEMBER } from "../timers/timer.ts";
-import type { TimerWriter } from "../timers/timer_writer.ts";
-import { withMeta } from "../timers/versions.ts";
+import type { DeclaredSchedule } from "../../../runtime/delivery/companion_link.ts";
+import { readRecord, releaseKey, type ScheduleRecord, type StoredRecord } from "../ticks/record.ts";
+import { Disagreement } from "./disagreement.ts";
 import {
-  encodeRecord,
-  readRecord,
-  releaseKey,
-  type ScheduleRecord,
-  type StoredRecord,
-  tickId,
-} from "../ticks/record.ts";
-import { compileRule, describeRule, type NextTick } from "./rule.ts";
-import type { ScheduleCalls } from "../ticks/shared_calls.ts";
+  chooseStep,
+  firstTickFields,
+  nextReviewAtMs,
+  type Reviewer,
+  type TickFields,
+} from "./review_step.ts";
+import { compileRule, type NextTick } from "./rule.ts";
+import { type ScheduleParts, TickWriter, writeRecord } from "./tick_writer.ts";
 
-/** The step and, roughly, the longest gap between periodic reviews. See `#nextReviewAtMs`. */
-const REVIEW_STEP_MS = 20_000;
-const MAX_REVIEW_GAP_MS = 1_800_000;
-/** An earlier declaration takes over after this long (three reviews) without a heartbeat. */
-const ABANDONED_AFTER_MS = 60_000;
-/** An earlier declaration also takes over if the record's tick is overdue by this much. */
-const TICK_GRACE_MS = 5_000;
-/** Declarations that differ for longer than this are a conflict, and not a deploy in progress. */
-const MAX_DEPLOY_MS = 900_000;
 /** A record that is dated further in the future than this was written with a wrong clock. */
 const MAX_SKEW_MS = 60_000;
 /** A review fails after losing the compare-and-swap this many times in a row. */
 const MAX_SWAP_TRIES = 20;
 
-export interface ScheduleParts {
-  readonly calls: StoreCalls;
-  readonly shared: ScheduleCalls;
-  readonly host: CompanionHost;
-  readonly names: Names;
-  readonly writer: TimerWriter;
-}
+/** How an attempt to reconcile has ended. In a `lostSwap`, another instance has written first. */
+type Reconciliation = { readonly nextReviewAtMs: number } | "ended" | "lostSwap";
 
 /** The state of one `schedule()` call in this instance. Its times are Unix times. */
 export class Declaration {
@@ -69,32 +48,24 @@ export class Declaration {
   /** True once this declaration is replaced, its schedule is removed, or the client closes. */
   hasEnded = false;
   readonly #parts: ScheduleParts;
-  readonly #schedule: DeclaredSchedule;
-  readonly #client: ClientInternals;
-  readonly #urn: string;
-  readonly #contentHash: string;
+  readonly #ticks: TickWriter;
+  readonly #disagreement: Disagreement;
+  readonly #rule: DeclaredSchedule["rule"];
   readonly #evaluateRule: NextTick;
   /**
    * The rule's last result, cached because a rule with a time zone is slow to evaluate.
    * Bench line: `ticks that are due together`.
    */
   #cachedTick: { readonly afterMs: number; readonly atMs: number | null } | undefined;
-  /**
-   * When instances declare one name differently, the highest rank wins. The rank is the time of the
-   * first review, raised if necessary to outrank the record that this review found.
-   */
+  /** Set by the first review; see `Reviewer.rankMs`. */
   #rankMs: number | undefined;
   #isFirstReview = true;
   /** True if this instance has declared the name before, and so may change it in any way. */
   replacesOwn = false;
-  /** Since when the record has differed from this declaration, or `Infinity` while it agrees. */
-  #disagreesSinceMs = Infinity;
-  #hasEverDisagreed = false;
-  #hasWarned = false;
 
   /** @throws {BabelQueueError} `invalid_option` */
   constructor(parts: ScheduleParts, schedule: DeclaredSchedule, client: ClientInternals) {
-    const { name, rule, message, data } = schedule;
+    const { name, rule } = schedule;
     const { queue, key, headers, meta } = PUBLISH_CHECKS;
     const options = checkOptions(schedule.options, {
       queue,
@@ -105,26 +76,26 @@ export class Declaration {
     });
     this.name = name;
     this.#parts = parts;
-    this.#schedule = { ...schedule, options };
-    this.#client = client;
+    this.#rule = rule;
     this.#evaluateRule = compileRule(rule);
-    this.#urn = typeof message === "string" ? message : message?.urn;
-    const content = [this.#urn, data, options, client.queue];
-    this.#contentHash = hashOf(
-      JSON.stringify(content, (_, value) => typeof value === "bigint" ? `${value}` : value),
-    );
+    this.#ticks = new TickWriter(parts, { ...schedule, options }, client);
+    const own = { name, urn: this.#ticks.urn, queue: options.queue ?? client.queue };
+    this.#disagreement = new Disagreement(parts.host, own);
   }
 
-  /** Brings the record and the stored tick up to date. Returns the time of the next review. */
+  /**
+   * Brings the record and the stored tick up to date. Returns the time of the next review, or
+   * `Infinity` if the declaration has ended.
+   */
   async review(): Promise<number> {
     const { shared, names } = this.#parts;
     // A user's rule may answer differently later, so keep the cached tick only if it is due.
     if ((this.#cachedTick?.atMs ?? Infinity) > this.#nowMs) this.#cachedTick = undefined;
     for (let tries = 0; tries < MAX_SWAP_TRIES; tries++) {
-      const nextReviewAtMs = await this.#reconcile(await readRecord(shared, names, this.name));
-      if (nextReviewAtMs === undefined) continue;
+      const result = await this.#reconcile(await readRecord(shared, names, this.name));
+      if (result === "lostSwap") continue;
       this.#isFirstReview = false;
-      return nextReviewAtMs;
+      return result === "ended" ? Infinity : result.nextReviewAtMs;
     }
     const text = `Cannot store the schedule '${this.name}': its record keeps changing, ` +
       "or was written in a newer format";
@@ -142,82 +113,70 @@ export class Declaration {
     return this.#cachedTick.atMs;
   }
 
-  /**
-   * Reconciles the record with this declaration, writing it at most once. Returns the time of the
-   * next review, `Infinity` if the declaration has ended, or undefined if another instance won.
-   */
-  async #reconcile(stored: StoredRecord | undefined): Promise<number | undefined> {
+  /** Reconciles the record with this declaration, writing it at most once. */
+  async #reconcile(stored: StoredRecord | undefined): Promise<Reconciliation> {
     const record = stored?.record;
     const nowMs = this.#nowMs;
-    const rankMs = this.#rankMs ??= Math.max(nowMs, (record?.declaredAtMs ?? 0) + 1);
+    this.#rankMs ??= Math.max(nowMs, (record?.declaredAtMs ?? 0) + 1);
+    const reviewer = {
+      rankMs: this.#rankMs,
+      isFirstReview: this.#isFirstReview,
+      replacesOwn: this.replacesOwn,
+    };
     // `unschedule` ends the running declarations, but a new declaration revives the schedule.
-    this.hasEnded ||= record?.ended === true && !this.#isFirstReview;
-    if (this.hasEnded) return Infinity;
+    if (record?.ended && !reviewer.isFirstReview) this.hasEnded = true;
+    if (this.hasEnded) return "ended";
     if (record === undefined || record.ended) {
-      // Instances that have not noticed the `unschedule`, or the loss of the record, may still run
-      // a different declaration. So mark the record as contested, unless the schedule is new.
-      return await this.#storeTick(stored, {
-        afterMs: nowMs,
-        serial: (record?.serial ?? 0) + 1,
-        contestedAtMs: record || !this.#isFirstReview ? nowMs : undefined,
-      });
+      const fields = firstTickFields(record, reviewer, nowMs);
+      return this.#conclude(await this.#storeTick(stored, fields, reviewer), reviewer);
     }
-    const { serial, afterMs, lastAtMs, seenAtMs } = record;
-    const tickMs = record.nextAtMs ?? Infinity;
-    const agrees = record.content === this.#contentHash &&
-      record.nextAtMs === this.#tickAfter(afterMs);
-    if (agrees) this.#disagreesSinceMs = Infinity;
-    else this.#recordDisagreement(record, nowMs);
-    if (agrees && this.#isFirstReview && afterMs > nowMs + MAX_SKEW_MS) this.#warnOfSkew(afterMs);
-    // If the record has a later declaration, leave it alone while its instances seem to be alive.
-    const yieldsUntilMs = Math.min(tickMs + TICK_GRACE_MS, seenAtMs + ABANDONED_AFTER_MS);
-    if (!agrees && rankMs <= record.declaredAtMs && yieldsUntilMs > nowMs) {
-      return Math.min(nowMs + REVIEW_STEP_MS, yieldsUntilMs);
+
+    const agrees = record.content === this.#ticks.contentHash &&
+      record.nextAtMs === this.#tickAfter(record.afterMs);
+    if (agrees) this.#disagreement.end();
+    else this.#disagreement.observe(record, nowMs);
+    const isSkewed = record.afterMs > nowMs + MAX_SKEW_MS;
+    if (agrees && reviewer.isFirstReview && isSkewed) this.#warnOfSkew(record.afterMs);
+
+    const { serial, lastAtMs } = record;
+    const contestedAtMs = this.#disagreement.hasOccurred ? nowMs : record.contestedAtMs;
+    const step = chooseStep(record, { reviewer, rule: this.#rule, agrees, nowMs });
+    switch (step.kind) {
+      case "yield":
+        return { nextReviewAtMs: step.untilMs };
+      case "advance": {
+        const afterMs = await this.#coveredUntilMs(record);
+        const fields = { afterMs, serial: serial + 1, lastAtMs: step.lastAtMs, contestedAtMs };
+        return this.#conclude(await this.#storeTick(stored, fields, reviewer), reviewer);
+      }
+      case "replace": {
+        const fields = { afterMs: step.afterMs, serial, lastAtMs, contestedAtMs };
+        return this.#conclude(await this.#storeTick(stored, fields, reviewer), reviewer);
+      }
+      case "heartbeat": {
+        const refreshed = { ...record, seenAtMs: nowMs, contestedAtMs };
+        const isWritten = await writeRecord(this.#parts, stored, refreshed);
+        return this.#conclude(isWritten ? record : undefined, reviewer);
+      }
+      case "keep":
+        return this.#conclude(record, reviewer);
     }
-    const contestedAtMs = this.#hasEverDisagreed ? nowMs : record.contestedAtMs;
-    if (tickMs <= nowMs) {
-      const coveredUntilMs = await this.#coveredUntilMs(record);
-      return await this.#storeTick(stored, {
-        afterMs: coveredUntilMs,
-        serial: serial + 1,
-        lastAtMs: Math.max(tickMs, lastAtMs ?? 0), // A manual run may be later than a missed tick.
-        contestedAtMs,
-      });
-    }
-    // A record that agrees may still name another rule that gave the same tick, or no rule: release
-    // 0.5.0 stores none, and gives its ticks an old `created_at`. The first review replaces such a
-    // tick, unless the tick is almost due.
-    const isOutdated = this.#isFirstReview && record.rule !== describeRule(this.#schedule.rule) &&
-      tickMs - nowMs > TICK_GRACE_MS;
-    if (!agrees || isOutdated) {
-      return await this.#storeTick(stored, {
-        afterMs: agrees ? afterMs : nowMs,
-        serial,
-        lastAtMs,
-        contestedAtMs,
-      });
-    }
-    // Only a losing declaration watches the heartbeat, so an uncontested record needs none.
-    const isHeartbeatDue = isContested(record, nowMs) && nowMs - seenAtMs >= REVIEW_STEP_MS / 2;
-    if (
-      isHeartbeatDue &&
-      !await writeRecord(this.#parts, stored, { ...record, seenAtMs: nowMs, contestedAtMs })
-    ) {
-      return undefined;
-    }
-    return this.#nextReviewAtMs(record);
   }
 
-  /**
-   * Waits a tenth of the declaration's age (nothing if the record is contested), but at most half
-   * the time to the tick. Rounding up to the next step lets many schedules share their store calls.
-   */
-  #nextReviewAtMs(record: ScheduleRecord): number {
-    const nowMs = this.#nowMs;
-    const tickMs = record.nextAtMs ?? Infinity;
-    const ageBasedWaitMs = isContested(record, nowMs) ? 0 : Math.max(0, nowMs - this.#rankMs!) / 10;
-    const waitMs = Math.min(ageBasedWaitMs, (tickMs - nowMs) / 2, MAX_REVIEW_GAP_MS);
-    return Math.min(tickMs, (Math.floor((nowMs + waitMs) / REVIEW_STEP_MS) + 1) * REVIEW_STEP_MS);
+  /** Stores the first tick after `fields.afterMs`. Resolves with undefined if the swap is lost. */
+  #storeTick(
+    stored: StoredRecord | undefined,
+    fields: TickFields,
+    reviewer: Reviewer,
+  ): Promise<ScheduleRecord | undefined> {
+    const nextAtMs = this.#tickAfter(fields.afterMs);
+    return this.#ticks.store(stored, { nextAtMs, ...fields }, reviewer, this.#nowMs);
+  }
+
+  /** @param current The record that is now stored, or undefined if the swap was lost. */
+  #conclude(current: ScheduleRecord | undefined, { rankMs }: Reviewer): Reconciliation {
+    if (current === undefined) return "lostSwap";
+    return { nextReviewAtMs: nextReviewAtMs(current, rankMs, this.#nowMs) };
   }
 
   #warnOfSkew(afterMs: number): void {
@@ -226,38 +185,6 @@ export class Declaration {
       `machine's, so the schedule will not run until ${new Date(afterMs).toJSON()}. To restart ` +
       "the schedule from the current time, call `unschedule`, and then restart your workers";
     this.#parts.host.emit({ level: "warn", type: "warning", code: "companionClock", message });
-  }
-
-  /**
-   * Throws if an instance's first declaration would take the name of an unrelated schedule. A deploy
-   * may change the URN or the queue, but if both differ, another service probably uses the name.
-   *
-   * @param queue The queue after the definition and the plugins.
-   */
-  #assertNameIsFree(record: ScheduleRecord | undefined, queue: string): void {
-    if (!this.#isFirstReview || this.replacesOwn || record === undefined || record.ended) return;
-    if (record.urn === this.#urn || record.queue === queue) return;
-    throw new BabelQueueError(
-      "invalid_option",
-      `Cannot declare the schedule '${this.name}': that name already publishes '${record.urn}' to ` +
-        `'${record.queue}', which would stop. Choose another name, or call unschedule() first`,
-    );
-  }
-
-  /** Warns once if the disagreement outlasts a deploy, or if both the queue and the URN differ. */
-  #recordDisagreement({ queue, urn }: ScheduleRecord, nowMs: number): void {
-    this.#disagreesSinceMs = Math.min(this.#disagreesSinceMs, nowMs);
-    this.#hasEverDisagreed = true;
-    const isUnrelated = urn !== this.#urn &&
-      queue !== (this.#schedule.options.queue ?? this.#client.queue);
-    if (this.#hasWarned || (!isUnrelated && nowMs - this.#disagreesSinceMs < MAX_DEPLOY_MS)) return;
-    this.#hasWarned = true;
-    const message = `another instance declares the schedule '${this.name}' differently (URN ` +
-      `'${urn}', queue '${queue}'), and only the latest declaration runs. If these are separate ` +
-      "schedules, give each a unique name. If the declarations are identical, check that the " +
-      "rule's `nextRun` depends only on its argument: a result that varies looks like a " +
-      "different declaration, and causes skipped runs";
-    this.#parts.host.emit({ level: "warn", type: "warning", code: "scheduleConflict", message });
   }
 
   /**
@@ -276,98 +203,4 @@ export class Declaration {
       ? nowMs
       : Math.max(sinceMs, await shared.counter(releaseKey(names, this.name)));
   }
-
-  /**
-   * Stores the first tick after `fields.afterMs`, and returns the same as `#reconcile`. The tick's
-   * sequence number, `serial`, is part of its timer's id, so reusing it replaces the waiting tick.
-   */
-  async #storeTick(
-    stored: StoredRecord | undefined,
-    fields: Pick<ScheduleRecord, "afterMs" | "serial" | "lastAtMs" | "contestedAtMs">,
-  ): Promise<number | undefined> {
-    const { names, writer } = this.#parts;
-    const { name, rule, message, data, options: { overlap: overlapOption, ...options } } =
-      this.#schedule;
-    const overlap = overlapOption === "skip" ? overlapOption : undefined;
-    const nextAtMs = this.#tickAfter(fields.afterMs);
-    const nowMs = this.#nowMs;
-    const id = `${releaseKey(names, name)}#${fields.serial}`;
-    let writtenRecord: ScheduleRecord | undefined;
-    // `publishInto` runs the plugins and encodes the tick, then calls this function instead of
-    // sending it. The result "unsent" reports that no tick was stored.
-    const write: Parameters<ClientInternals["publishInto"]>[0] = async ({ queue, ...encoded }) => {
-      this.#assertNameIsFree(stored?.record, queue);
-      const body = withMeta(encoded.body, DUE_MEMBER, nextAtMs ?? 0);
-      const tick = { ...writer.timerOf(queue, { ...encoded, body }, nextAtMs ?? 0, {}), id };
-      const record: ScheduleRecord = {
-        v: 1,
-        name,
-        queue,
-        urn: this.#urn,
-        rule: describeRule(rule),
-        overlap,
-        nextAtMs,
-        ...fields,
-        storedAtMs: nowMs,
-        timer: { id, version: tick.version, queue: tick.queue },
-        content: this.#contentHash,
-        declaredAtMs: this.#rankMs!,
-        seenAtMs: nowMs,
-      };
-      const ticks = nextAtMs === null ? [] : [tick];
-      if (await writeRecord(this.#parts, stored, record, ticks, this.#isFirstReview)) {
-        writtenRecord = record;
-      }
-      return writtenRecord && nextAtMs !== null ? undefined : "unsent";
-    };
-    const messageId = tickId(name, nextAtMs ?? 0);
-    const meta = { ...options.meta, ...tickMeta(name, messageId, overlap) };
-    // An older release may have stored this schedule with a lone surrogate, and then the first review
-    // need not encode a tick. A refusal after `schedule()` has resolved would stop the schedule.
-    await this.#client.publishInto(
-      Object.assign(write, { allowsLoneSurrogate: !this.#isFirstReview }),
-      message,
-      data,
-      { ...options, meta, messageId },
-      nextAtMs ?? nowMs,
-    );
-    // If the rule has no further tick, nothing has overwritten the waiting tick, so remove it.
-    if (writtenRecord && nextAtMs === null && fields.serial === stored?.record.serial) {
-      await removeTimers(this.#parts, [stored.record.timer]);
-    }
-    return writtenRecord && this.#nextReviewAtMs(writtenRecord);
-  }
-}
-
-/**
- * Writes a record and its tick atomically. Returns false if the record is no longer `stored`.
- *
- * @param isFirstReview True for the write that `schedule()` waits for. Even a full store accepts
- *   that write, so that the workers that would drain the store can start.
- */
-export function writeRecord(
-  { shared, names, writer }: ScheduleParts,
-  stored: StoredRecord | undefined,
-  record: ScheduleRecord,
-  ticks: readonly StoredTimer[] = [],
-  isFirstReview: boolean = false,
-): Promise<boolean> {
-  const recordTimer = encodeRecord(names, record, writer.nextId());
-  const evenIfFull = isFirstReview || ticks.length === 0;
-  return shared.swap(
-    { expected: stored?.storedAs ?? null, timers: [recordTimer, ...ticks] },
-    evenIfFull,
-  );
-}
-
-/** Removes ticks and records, both of which are stored as timers. */
-export function removeTimers(
-  { calls }: ScheduleParts,
-  timers: readonly TimerVersion[],
-): Promise<void> {
-  return calls.call("end a schedule", (store, signal) => store.remove(timers, signal));
-}
-
-function isContested({ contestedAtMs = -Infinity }: ScheduleRecord, nowMs: number): boolean {
-  return nowMs - contestedAtMs < KEPT_MS;
 }

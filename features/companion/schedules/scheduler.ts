@@ -24,9 +24,10 @@ import type { DeclaredSchedule } from "../../../runtime/delivery/companion_link.
 import { isSetupError } from "../sql/sql_faults.ts";
 import { KEPT_MS } from "../store/store.ts";
 import { Agenda } from "./agenda.ts";
-import { Declaration, removeTimers, type ScheduleParts, writeRecord } from "./declaration.ts";
+import { Declaration } from "./declaration.ts";
 import { readAll, readRecord, readRecords } from "../ticks/record.ts";
 import { ignoredOptionsOf } from "./rule.ts";
+import { removeTimers, type ScheduleParts, writeRecord } from "./tick_writer.ts";
 
 /** `schedule` waits for the store as long as a publish waits for the broker. */
 const START_TIMEOUT_MS = 30_000;

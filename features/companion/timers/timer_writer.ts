@@ -29,7 +29,8 @@ import {
   type VersionCall,
   type VersionWrite,
 } from "./version_writes.ts";
-import { identityOf, retryReplacedWarning, successorOf, withMeta } from "./versions.ts";
+import { identityOf, retryReplacedWarning, successorOf } from "./versions.ts";
+import { withMeta } from "./with_meta.ts";
 
 /** A message delayed this long carries its due time, so that it does not look like a backlog. */
 const LONG_DELAY_MS = 60_000;

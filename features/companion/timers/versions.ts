@@ -10,7 +10,7 @@
  * running, and leave a retry or a next run afterwards. So there is one rule: a retry or a next run
  * is _outdated_, and is dropped, if another series' correction waits under its id, or if the id's
  * _version counter_ in the store is above its rank. The rule is applied when the timer is due
- * (`beginRelease`), and also when it is stored (`version_writes.ts`).
+ * (`begin_release.ts`), and also when it is stored (`version_writes.ts`).
  *
  * A release raises the counter to a correction's rank before the correction is sent, and so before
  * its timer is removed. A reader that reads the timer first and the counter second therefore sees
@@ -23,7 +23,7 @@
 
 import { PARTS_MEMBER } from "../../../core/contract.ts";
 import { projectionOf } from "../../../core/projection.ts";
-import { decodeUtf8Lossy, encodeUtf8 } from "../../../core/text.ts";
+import { decodeUtf8Lossy } from "../../../core/text.ts";
 import { orUndefined } from "../../../core/thrown.ts";
 import {
   cancelableVersionIn,
@@ -34,35 +34,12 @@ import type { BabelQueueEvent } from "../../../runtime/api/events.ts";
 import { messageId } from "../../../runtime/api/publish_options.ts";
 import { hashOf } from "../store/hash.ts";
 import { isTick } from "../ticks/record.ts";
-import type { CompanionStore, CounterChange, StoredTimer } from "../store/store.ts";
-import { decodeTimer, type Timer } from "./timer.ts";
+import type { CounterChange, StoredTimer } from "../store/store.ts";
+import type { Timer } from "./timer.ts";
+
+export { withMeta } from "./with_meta.ts";
 
 const SPARE_ID_PREFIX = "retry ";
-
-/** How every newly encoded body ends, after the last member of `meta`. */
-const NEW_BODY_TAIL = '},"attempts":0}';
-
-/**
- * Sets a member of `meta` in a newly encoded body, by editing its text. An existing value is
- * removed first, because a handler may have passed its own message's `meta` on.
- */
-export function withMeta(body: Uint8Array, name: string, value: string | number): Uint8Array {
-  const head = withoutMeta(decodeUtf8Lossy(body).slice(0, -NEW_BODY_TAIL.length), name);
-  return encodeUtf8(`${head},"${name}":${JSON.stringify(value)}${NEW_BODY_TAIL}`);
-}
-
-/**
- * Removes a member from `meta`. `head` is a body cut off before the brace that closes `meta`. The
- * name may also occur in `data` or a nested object, so a match counts only if the text after it
- * parses as the remaining members of one object.
- */
-function withoutMeta(head: string, name: string): string {
-  for (const { 0: field, index } of head.matchAll(new RegExp(`,"${name}":("[\\w-]*"|\\d+)`, "g"))) {
-    const tail = head.slice(index + field.length);
-    if (orUndefined(() => JSON.parse(`{"":0${tail}}`))) return head.slice(0, index) + tail;
-  }
-  return head;
-}
 
 /** Returns a body's `meta`. To save time, a body that cannot contain a version is not parsed. */
 function versionedMetaOf(body: Uint8Array): { readonly id?: unknown } | undefined {
@@ -97,6 +74,11 @@ export function counterRaise(id: string, version: string): CounterChange[] {
   return [{ key, by: -rankOf(version) }, { key, by: rankOf(version) }];
 }
 
+/** Returns the change that lowers an id's counter by `amount`. */
+export function counterLowering(id: string, amount: number): CounterChange {
+  return { key: counterKeyOf(id), by: -amount };
+}
+
 /** Returns a change that only reads an id's counter. */
 export function counterRead(id: string): CounterChange {
   return { key: counterKeyOf(id), by: 0 };
@@ -120,106 +102,6 @@ export function isInSeriesOf(timer: Timer | undefined, version: string): boolean
  */
 export function isOutdated(version: string, waiting: Timer | undefined, counter: number): boolean {
   return counter > rankOf(version) || (isCorrection(waiting) && !isInSeriesOf(waiting, version));
-}
-
-export interface ClaimedTimer {
-  readonly stored: StoredTimer;
-  readonly timer: Timer;
-}
-
-/** What to do with claimed timers. A timer in neither list is left until its lease expires. */
-export interface ReleasePlan {
-  readonly toSend: ClaimedTimer[];
-  /** Retries and next runs that must be removed instead. */
-  readonly outdated: ClaimedTimer[];
-}
-
-/**
- * Raises the counters of the claimed corrections, and judges the retries and next runs. Call it
- * after the claim and before the send. It makes no store call unless a timer is cancelable.
- */
-export async function beginRelease(
-  store: CompanionStore,
-  claimed: readonly ClaimedTimer[],
-  nowMs: number,
-  signal: AbortSignal,
-): Promise<ReleasePlan> {
-  const corrections = claimed.filter(({ timer }) => isCorrection(timer));
-  const judged = claimed.filter(({ timer }) => timer.messageVersion && !isCorrection(timer));
-  if (corrections.length + judged.length === 0) return { toSend: [...claimed], outdated: [] };
-  // If a timer was claimed under its message's id, then no correction was waiting there.
-  const displaced = judged.filter((entry) => entry.stored.id !== mainIdOf(entry));
-  // The corrections still need their raise if this read fails.
-  const holders = displaced.length === 0
-    ? []
-    : await store.find(displaced.map(mainIdOf), signal).catch(() => []);
-  const waiting = new Map(
-    displaced.map((entry, index) => [entry, orUndefined(() => decodeTimer(holders[index]!.data))]),
-  );
-  const counters = await raiseAndReadCounters(store, corrections, judged, nowMs, signal);
-  const outdated = judged.filter((entry) =>
-    isOutdated(entry.timer.messageVersion!, waiting.get(entry), counters.get(entry)!)
-  );
-  const overtaken = corrections
-    .map((entry) => ({ entry, excess: counters.get(entry)! - rankOf(entry.timer.messageVersion!) }))
-    .filter(({ excess }) => excess > 0);
-  const withheld = new Set([...outdated, ...overtaken.map(({ entry }) => entry)]);
-  // If this fails, they wait for the next claim. Sent now, they would lose all their retries.
-  const current = await lowerCountersOfCurrent(store, overtaken, nowMs, signal).catch(() => []);
-  for (const entry of current) withheld.delete(entry);
-  return { toSend: claimed.filter((entry) => !withheld.has(entry)), outdated };
-}
-
-/**
- * Raises the counter of each of `toRaise`, and then reads that of each of `toRead`, in one store
- * call. Returns the value that each timer's counter had after the timer's own changes.
- */
-async function raiseAndReadCounters(
-  store: CompanionStore,
-  toRaise: readonly ClaimedTimer[],
-  toRead: readonly ClaimedTimer[],
-  nowMs: number,
-  signal: AbortSignal,
-): Promise<ReadonlyMap<ClaimedTimer, number>> {
-  const steps = [
-    ...toRaise.flatMap((entry) =>
-      counterRaise(entry.stored.id, entry.timer.messageVersion!).map((change) => ({
-        entry,
-        change,
-      }))
-    ),
-    ...toRead.map((entry) => ({ entry, change: counterRead(mainIdOf(entry)) })),
-  ];
-  const values = await store.change(steps.map(({ change }) => change), nowMs, signal);
-  // A raise has several steps, and the map keeps the value of the last.
-  return new Map(steps.map(({ entry }, index) => [entry, values[index]!]));
-}
-
-/**
- * Examines corrections whose counter exceeds their rank. If such a timer is gone, it was replaced
- * after its claim. If it is still there, it is the _current_ version, and the counter was raised by
- * a clock that is ahead. Returns the current ones, after lowering their counters to their ranks.
- */
-async function lowerCountersOfCurrent(
-  store: CompanionStore,
-  overtaken: readonly { readonly entry: ClaimedTimer; readonly excess: number }[],
-  nowMs: number,
-  signal: AbortSignal,
-): Promise<ClaimedTimer[]> {
-  if (overtaken.length === 0) return [];
-  const holders = await store.find(overtaken.map(({ entry }) => entry.stored.id), signal);
-  const current = overtaken.filter(({ entry }, i) => holders[i]?.version === entry.stored.version);
-  const changes = current.map(({ entry, excess }) => ({
-    key: counterKeyOf(entry.stored.id),
-    by: -excess,
-  }));
-  if (changes.length > 0) await store.change(changes, nowMs, signal);
-  return current.map(({ entry }) => entry);
-}
-
-/** Returns the id that is derived from the message's `meta.id`. Only a retry can have another. */
-function mainIdOf({ stored, timer }: ClaimedTimer): string {
-  return timer.retryOf ?? stored.id;
 }
 
 export function retryReplacedWarning(

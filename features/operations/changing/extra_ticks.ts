@@ -12,8 +12,9 @@ import { tickIn, tickMeta } from "../../../internal/util/tick_meta.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import type { Outgoing } from "../../../transports/kit/transport.ts";
 import { linkOf } from "../../companion/admin.ts";
+import { recordManualRun, scheduleNames } from "../../companion/schedule_ticks.ts";
 import { decodeTimer, DUE_MEMBER } from "../../companion/timers/timer.ts";
-import { type ListedTimer, recordManualRun, scheduleNames } from "../../companion/timer_changes.ts";
+import type { ListedTimer } from "../../companion/timer_changes.ts";
 import type { Source } from "../../redrive/source.ts";
 import { withPatch } from "./edit_data.ts";
 

@@ -8,7 +8,7 @@
 import { BabelQueueError } from "../../../core/errors.ts";
 import { asError, messageOf } from "../../../core/thrown.ts";
 import { linkOf } from "../../companion/admin.ts";
-import { findBlockedTimers, restoreTimers } from "../../companion/timer_changes.ts";
+import { findBlockedTimers, restoreTimers } from "../../companion/timer_restores.ts";
 import { batchSizeOf, throttle } from "../../redrive/batch.ts";
 import { MAX_BATCH_BYTES, type Source } from "../../redrive/source.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";

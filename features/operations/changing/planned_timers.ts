@@ -2,8 +2,8 @@
  * Reads a queue's _timers_ (delayed messages in the companion's store) for a plan, and finds the
  * planned ones again later.
  *
- * A plan remembers only a hash of each timer that it has selected. Its `apply` reads the timers again
- * and changes those whose hash it knows, so it skips any that have been replaced.
+ * A plan remembers only a hash of each timer that it has selected. Its `apply` reads the timers
+ * again and changes those whose hash it knows, so it skips any that have been replaced.
  *
  * @module
  */

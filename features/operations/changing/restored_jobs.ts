@@ -16,7 +16,7 @@
  */
 
 import type { Link } from "../../companion/link.ts";
-import { findEntries } from "../../companion/timer_changes.ts";
+import { findEntries } from "../../companion/timer_restores.ts";
 import { versionOf } from "../../companion/timers/versions.ts";
 import { Groups, isPartOf, type Part } from "../../jobs/groups.ts";
 import {

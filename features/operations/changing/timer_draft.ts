@@ -1,7 +1,7 @@
 /**
- * Collects the _timers_ (delayed messages in the companion's store) that a plan selects, and what the
- * plan shows about them. `timer_plans.ts` uses it for both drops and sends, in this order: `select`
- * and `add`, then `finishScan`, then `addParentIfSelected`, and last `describe`.
+ * Collects the _timers_ (delayed messages in the companion's store) that a plan selects, and what
+ * the plan shows about them. `timer_plans.ts` uses it for both drops and sends, in this order:
+ * `select` and `add`, then `finishScan`, then `addParentIfSelected`, and last `describe`.
  *
  * @module
  */

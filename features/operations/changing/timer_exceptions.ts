@@ -14,11 +14,8 @@
 
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
-import {
-  createScheduleFinder,
-  isReadable,
-  type ListedTimer,
-} from "../../companion/timer_changes.ts";
+import { createScheduleFinder } from "../../companion/schedule_ticks.ts";
+import type { ListedTimer } from "../../companion/timer_changes.ts";
 import type { Where } from "../filter/fields.ts";
 import { parseFilter } from "../filter/parse.ts";
 import { findJobsById } from "../model/job_records.ts";
@@ -102,7 +99,7 @@ export function liveTicks(bq: BabelQueue): TimerExceptions {
       if (!matches.some(({ timer }) => timer.isTick)) return matches;
       scheduleOf ??= await createScheduleFinder(await linkOf(bq));
       return matches.filter(({ timer }) => {
-        const canRun = timer.parked === undefined && isReadable(timer);
+        const canRun = timer.parked === undefined && timer.isReadable;
         const name = canRun ? scheduleOf!(timer) : undefined;
         if (name !== undefined) scheduleNames.add(name);
         return name === undefined;

@@ -1,6 +1,6 @@
 /**
- * Builds the plans that drop or send _timers_: delayed messages in the companion's store. A _tick_ is a
- * schedule's next message. A _parent_ is a job that waits, as a timer, for other jobs.
+ * Builds the plans that drop or send _timers_: delayed messages in the companion's store. A _tick_
+ * is a schedule's next message. A _parent_ is a job that waits, as a timer, for other jobs.
  *
  * @module
  */
@@ -8,7 +8,7 @@
 import { codeOf } from "../../../core/thrown.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
-import { isReadable, type ListedTimer } from "../../companion/timer_changes.ts";
+import type { ListedTimer } from "../../companion/timer_changes.ts";
 import { Records } from "../../jobs/record_store.ts";
 import { throttle } from "../../redrive/batch.ts";
 import type { Source } from "../../redrive/source.ts";
@@ -91,7 +91,7 @@ export async function draftSendPlan(
   const countByTarget = new Map<string, number>();
   for await (const match of draft.select(timers, exceptions)) {
     const { timer, message } = match;
-    if (!isReadable(timer)) {
+    if (!timer.isReadable) {
       tally(skippedByReason, "unreadable");
       continue;
     }

@@ -7,7 +7,7 @@
 
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
-import { findBlockedTimers, MAX_IDS_PER_FIND } from "../../companion/timer_changes.ts";
+import { findBlockedTimers, MAX_IDS_PER_FIND } from "../../companion/timer_restores.ts";
 import { tryOptionalQuery } from "../model/location.ts";
 import type { ParsedMessage } from "../model/message.ts";
 import { type ImportedTimer, toImportedTimer } from "./restored_jobs.ts";

@@ -11,7 +11,9 @@
 import { abortSignal, callable, checkOptions } from "../../../internal/util/option_checks.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
-import { dropTimers, sendTimers, waitingTick } from "../../companion/timer_changes.ts";
+import { waitingTick } from "../../companion/schedule_ticks.ts";
+import { dropTimers } from "../../companion/timer_changes.ts";
+import { sendTimers } from "../../companion/timer_sends.ts";
 import { requireClient } from "../model/client_of.ts";
 import { sendExtraTicks } from "./extra_ticks.ts";
 import { compileFilter } from "../filter/match.ts";

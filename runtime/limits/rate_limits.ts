@@ -1,9 +1,9 @@
 /**
  * Applies a queue's rate limits: how many messages may be received, and which of them may start.
  *
- * A limit counts handler _starts_ under a _name_ (`counters.ts`). With a `cost`, a message counts as
- * several starts (`cost_turns.ts`). A _local_ limit counts in this client, and a _shared_ one in a
- * store such as Redis. A message passes these steps in order:
+ * A limit counts handler _starts_ under a _name_ (`counters.ts`). With a `cost`, a message counts
+ * as several starts (`cost_turns.ts`). A _local_ limit counts in this client (`local_limits.ts`),
+ * and a _shared_ one in a store such as Redis. A message passes these steps in order:
  *
  * 1. `allowance` estimates how many messages the worker may receive.
  * 2. `filterByLocalLimits` refuses the message if a local limit is full, if its key or tenant is
@@ -12,10 +12,11 @@
  * 3. `takeFromSharedLimits` counts it in all shared limits or in none (`bookings.ts`), while
  *    `keepLocalRoom` holds its local room. Step 2 is then repeated, because time has passed.
  * 4. `reserve` sets its local starts aside, and its run begins.
- * 5. In the tick in which user code begins, the local starts are counted, so those limits are exact.
+ * 5. In the tick in which user code begins, the local starts are counted, so those limits are
+ *    exact.
  *
  * A store never refunds a start. So if a run may not reach user code, step 3 is postponed until
- * just before step 5 (`postponeCharges`). Step 3 is also repeated there if the store's grant has
+ * just before step 5 (`late_charges.ts`). Step 3 is also repeated there if the store's grant has
  * expired (`open_grants.ts`). If one limit grants a start and a keyed limit then refuses the
  * message, the next message may use that start (`spare_starts.ts`).
  *
@@ -33,37 +34,22 @@ import { isYieldLimit } from "../api/queue_options.ts";
 import { Bookings } from "./bookings.ts";
 import { type Charge, chargesOf, type SharedCounter } from "./charges.ts";
 import { CostTurns } from "./cost_turns.ts";
-import {
-  costOf,
-  type Counter,
-  counterNameFor,
-  counterNameOf,
-  type Refusal,
-  type Refuse,
-} from "./counters.ts";
+import { counterNameFor, counterNameOf, type Refuse } from "./counters.ts";
 import { KeyClaims } from "./key_claims.ts";
 import { type AnyCounter, KeyPauses } from "./key_pauses.ts";
+import { LateCharges } from "./late_charges.ts";
+import { type Allowance, type LocalCounter, LocalLimits } from "./local_limits.ts";
 import { OpenGrants } from "./open_grants.ts";
 import { QuotaShares } from "./quota_shares.ts";
 import { SharedLimit, type SharedLimitEnvironment } from "./shared_limit.ts";
 import { SpareStarts } from "./spare_starts.ts";
-import type { Capacity, NamedLimit, SlidingWindows } from "./sliding_window.ts";
-import type { RateLimitGrant } from "../api/rate_limit_store.ts";
-
-/**
- * How many runs `postponeCharges` affects. Charging late is not the default, because a run that is
- * refused that late must take its idempotency lock or read its job record a second time.
- */
-const LATE_CHARGE_RUN_COUNT = 100;
+import type { SlidingWindows } from "./sliding_window.ts";
 
 /**
  * Passing a shared cap's permit to another worker can take this long. A limit with a period this
  * short would lose starts meanwhile, so a worker keeps its permit during that limit's waits.
  */
 const SHORT_PERIOD_MS = 150;
-
-/** `turns` is set if the limit has a cost. */
-type LocalCounter = Counter & { readonly turns?: CostTurns | undefined };
 
 /** The rate limits of one queue. Its `Gate` owns them. */
 export class RateLimits {
@@ -72,8 +58,7 @@ export class RateLimits {
   readonly openGrants: OpenGrants | undefined;
   readonly keyPauses: KeyPauses;
   readonly #windows: SlidingWindows;
-  readonly #env: SharedLimitEnvironment;
-  readonly #localCounters: LocalCounter[] = [];
+  readonly #local: LocalLimits;
   readonly #sharedCounters: SharedCounter[] = [];
   readonly #allCounters: readonly AnyCounter[];
   /** The turns of the local and shared limits that have a cost. */
@@ -81,13 +66,7 @@ export class RateLimits {
   readonly #bookings: Bookings;
   /** Set if `priority` has weights, and a shared limit has no key. */
   readonly #shares: QuotaShares | undefined;
-  /** Jobs that have a local limit's turn, and whose next run only finds out about a cancel. */
-  readonly #cancelChecks: WeakSet<ActiveDelivery> = new WeakSet();
-  /** How many more runs `postponeCharges` affects, and whether those are only jobs or all messages. */
-  #lateChargesRemaining = 0;
-  #lateScope: "jobs" | "all" = "jobs";
-  /** The `undecided` promises that already have a callback to wake the workers. */
-  readonly #watchedReservations: WeakSet<Promise<void>> = new WeakSet();
+  readonly #lateCharges: LateCharges = new LateCharges();
 
   constructor(
     { rateLimits: options, strictOrder, weights }: Pick<
@@ -100,7 +79,7 @@ export class RateLimits {
   ) {
     this.options = options;
     this.#windows = windows;
-    this.#env = env;
+    const localCounters: LocalCounter[] = [];
     options.forEach((limit, index) => {
       const counter = { limit, index, name: counterNameOf(limit, queue) };
       const store = limit.shared ? env.companionStore : limit.store;
@@ -110,21 +89,17 @@ export class RateLimits {
       const shared = store && new SharedLimit(limit, store, env, spares);
       const turns = limit.cost && new CostTurns(counter, windows, env.clock, shared);
       if (shared) this.#sharedCounters.push({ ...counter, store: shared, turns });
-      else this.#localCounters.push({ ...counter, turns });
+      else localCounters.push({ ...counter, turns });
       if (turns) this.#turns.push(turns);
     });
     const totals = this.#sharedCounters.filter(({ limit }) => !limit.key);
     if (weights && totals.length > 0) {
       this.#shares = new QuotaShares(queue, weights, totals, env.clock);
     }
-    // Check the limits with a cost first, because only their refusals earn a message a turn.
-    for (const counters of [this.#localCounters, this.#sharedCounters]) {
-      counters.sort((a, b) => Number(!a.turns) - Number(!b.turns));
-    }
-    this.#sharedCounters.sort(keyedFirst);
-    // Keyed limits go before even those, or a message whose key is full could block all keys.
-    if (this.#turns.length > 0) this.#localCounters.sort(keyedFirst);
-    this.#allCounters = [...this.#localCounters, ...this.#sharedCounters];
+    this.#sharedCounters.sort(byCheckOrder);
+    if (this.#turns.length > 0) localCounters.sort(byCheckOrder);
+    this.#local = new LocalLimits(localCounters, windows, env);
+    this.#allCounters = [...localCounters, ...this.#sharedCounters];
     const keyClaims = strictOrder && new KeyClaims(queue, strictOrder, windows, env.clock);
     const allChargesOf = (active: ActiveDelivery): Charge[] =>
       this.#sharedCounters.flatMap((counter) =>
@@ -170,36 +145,16 @@ export class RateLimits {
    *
    * @param only The one limit to answer for. By default, the answer holds for all limits together.
    */
-  allowance(only?: RateLimitOptions): Pick<RateLimitGrant, "left" | "waitMs"> {
-    let left = Infinity;
-    let waitMs = 0;
-    const restrictTo = (grant: Pick<RateLimitGrant, "left" | "waitMs">): void => {
-      left = Math.min(left, grant.left);
-      waitMs = Math.max(waitMs, grant.waitMs);
-    };
-    for (const { limit, name, turns } of this.#localCounters) {
-      // The next message's key is unknown, so a keyed local limit cannot restrict receiving.
-      if (limit.key || (only && limit !== only)) continue;
-      const { left, waitMs, undecided } = this.#localCapacity(limit, name);
-      if (undecided && !this.#watchedReservations.has(undecided)) {
-        this.#watchedReservations.add(undecided);
-        void undecided.then(this.#env.changed);
-      }
-      restrictTo(turns?.allowance(left) ?? { left, waitMs: undecided ? Infinity : waitMs });
-    }
-    for (const { limit, name, store, turns } of this.#sharedCounters) {
-      if (only && limit !== only) continue;
-      // The next message's key is unknown, so a keyed limit only matters if its store is failing or
-      // has yet to answer. The empty key serves to check that.
-      const grant = store.peek(limit.key ? `${name}/` : name);
-      if (store.failure || grant.waitMs === Infinity) restrictTo(grant);
-      else if (!limit.key) {
-        const left = grant.left + (store.spares?.count ?? 0);
-        restrictTo(turns?.allowance(left) ?? { left, waitMs: left > 0 ? 0 : grant.waitMs });
-      }
+  allowance(only?: RateLimitOptions): Allowance {
+    let { left, waitMs } = this.#local.allowance(only);
+    for (const counter of this.#sharedCounters) {
+      const allowance = only && counter.limit !== only ? undefined : allowanceOf(counter);
+      if (allowance === undefined) continue;
+      left = Math.min(left, allowance.left);
+      waitMs = Math.max(waitMs, allowance.waitMs);
     }
     const shareWaitMs = this.#shares?.waitMs(only) ?? 0;
-    if (shareWaitMs > 0) restrictTo({ left: 0, waitMs: shareWaitMs });
+    if (shareWaitMs > 0) return { left: Math.min(left, 0), waitMs: Math.max(waitMs, shareWaitMs) };
     return { left, waitMs };
   }
 
@@ -248,7 +203,7 @@ export class RateLimits {
       if (name === undefined || (counter.limit.key && !countsKeys)) continue;
       if (counter.limit.perMs <= SHORT_PERIOD_MS) continue;
       const counterWaitMs = counter.store?.remainingWaitMs(name) ??
-        this.#localCapacity(counter.limit, name).waitMs;
+        this.#local.capacity(counter.limit, name).waitMs;
       waitMs = Math.max(waitMs, counterWaitMs);
     }
     return waitMs;
@@ -256,18 +211,12 @@ export class RateLimits {
 
   /** How long a keyless local limit stays full. Other workers may still have starts left. */
   get exhaustedLocallyMs(): number {
-    let exhaustedMs = 0;
-    for (const { limit, name } of this.#localCounters) {
-      if (limit.key) continue;
-      const { left, waitMs, undecided } = this.#localCapacity(limit, name);
-      if (left <= 0 && !undecided) exhaustedMs = Math.max(exhaustedMs, waitMs);
-    }
-    return exhaustedMs;
+    return this.#local.exhaustedMs;
   }
 
   /**
-   * Updates what `allowance` knows of a shared limit without a key, if that is older than `maxAgeMs`.
-   * Returns true if an answer is pending. The workers are woken when it arrives.
+   * Updates what `allowance` knows of a shared limit without a key, if that is older than
+   * `maxAgeMs`. Returns true if an answer is pending. The workers are woken when it arrives.
    */
   refresh(limit: RateLimitOptions, maxAgeMs: number): boolean {
     const counter = this.#sharedCounters.find((counter) => counter.limit === limit);
@@ -296,64 +245,14 @@ export class RateLimits {
     }
     const counted = this.#turns.length === 0
       ? deliveries
-      : deliveries.filter((active) => refused.has(active) || !this.#checksForCancel(active));
-    for (const counter of this.#localCounters) {
-      const nameOf = (active: ActiveDelivery): string | undefined =>
-        refused.has(active) ? undefined : counterNameFor(counter, active);
-      for (const [name, group] of Map.groupBy(counted, nameOf)) {
-        if (name !== undefined) this.#refuseUnfitting(counter, name, group, refuse);
-      }
-    }
+      : this.#local.beginCancelChecks(deliveries, refused);
+    this.#local.refuseUnfitting(counted, refused, refuse);
     return refused.size === 0 ? deliveries : deliveries.filter((active) => !refused.has(active));
-  }
-
-  /**
-   * A job that has the turn blocks others, so it periodically runs up to user code, uncharged, to
-   * notice a cancel. Marks such a run if one is due, and returns true while it is marked.
-   */
-  #checksForCancel(active: ActiveDelivery): boolean {
-    if (!active.placement.mayBeCancelled) return false;
-    const isDue = this.#localCounters.some(({ turns }) => turns?.isDueForCheck(active));
-    if (isDue) this.#cancelChecks.add(active);
-    return this.#cancelChecks.has(active);
   }
 
   /** Clears a cancel check. Returns true if the run was one, and so must stop before user code. */
   endCancelCheck(active: ActiveDelivery): boolean {
-    return this.#cancelChecks.delete(active);
-  }
-
-  /** Refuses the deliveries of one counter name that do not fit into a local limit now. */
-  #refuseUnfitting(
-    counter: LocalCounter,
-    name: string,
-    group: readonly ActiveDelivery[],
-    onRefused: Refuse,
-  ): void {
-    const { limit, turns } = counter;
-    let { left, waitMs, undecided } = this.#localCapacity(limit, name);
-    for (const active of group) {
-      const cost = turns?.weigh(active) ?? 1;
-      const turnMs = turns?.turnWaitMs(active, name) ?? 0;
-      if (turnMs > 0) onRefused(active, turns!.refuseForTurn(active, name, turnMs));
-      else if (cost <= left) left -= cost;
-      else if (turns) onRefused(active, this.#refusalOfCost(counter, name, active));
-      // If earlier members of the group took the last starts, `waitMs` is still 0. The next try
-      // then finds the real wait.
-      else onRefused(active, { limit, name, waitMs, undecided });
-    }
-  }
-
-  #refusalOfCost(counter: LocalCounter, name: string, active: ActiveDelivery): Refusal {
-    const { limit, turns } = counter;
-    const cost = costOf(counter, active);
-    // The cost fits exactly when a limit that is lower by `cost - 1` has a start left.
-    const lowered = { count: 0, max: limit.max - cost + 1, perMs: limit.perMs };
-    const { left, waitMs } = this.#windows.take(name, lowered, this.#env.clock.elapsed());
-    if (left === 0) return turns!.refuseForRoom(active, name, waitMs);
-    // The cost is blocked only by starts not yet counted, so the next try finds the real wait.
-    const { undecided } = this.#localCapacity(lowered, name);
-    return { limit, name, waitMs: 0, undecided, cost };
+    return this.#local.endCancelCheck(active);
   }
 
   /**
@@ -364,13 +263,9 @@ export class RateLimits {
     deliveries: readonly ActiveDelivery[],
     onRefused: Refuse,
   ): Promise<readonly ActiveDelivery[]> {
-    for (const active of this.#lateChargesRemaining > 0 ? deliveries : []) {
-      if (active.run || (this.#lateScope === "jobs" && !active.placement.mayBeCancelled)) continue;
-      active.chargePoint = "atUserCode";
-      this.#lateChargesRemaining--;
-    }
+    this.#lateCharges.applyTo(deliveries);
     const deliveriesToCharge = deliveries.filter((active) =>
-      active.chargePoint === "atStart" && !this.#cancelChecks.has(active)
+      active.chargePoint === "atStart" && !this.#local.isCancelCheck(active)
     );
     const granted = new Set(await this.#bookings.take(deliveriesToCharge, onRefused));
     const asked = new Set(deliveriesToCharge);
@@ -383,11 +278,7 @@ export class RateLimits {
    */
   reserve(deliveries: readonly ActiveDelivery[]): void {
     this.openGrants?.open(deliveries);
-    for (const active of this.#localCounters.length > 0 ? deliveries : []) {
-      if (this.#cancelChecks.has(active)) continue;
-      for (const { turns } of this.#localCounters) turns?.forget(active);
-      this.#windows.reserve(active, this.#localChargesOf(active));
-    }
+    this.#local.reserve(deliveries);
   }
 
   /**
@@ -395,21 +286,7 @@ export class RateLimits {
    * Otherwise several deliveries would get a shared grant for room that only one of them can have.
    */
   keepLocalRoom(deliveries: readonly ActiveDelivery[]): () => void {
-    const owner = {};
-    if (this.#localCounters.length > 0) {
-      const counted = deliveries.filter((active) => !this.#cancelChecks.has(active));
-      this.#windows.reserve(owner, counted.flatMap((active) => this.#localChargesOf(active)));
-    }
-    return () => this.#windows.endReservation(owner);
-  }
-
-  #localChargesOf(active: ActiveDelivery): NamedLimit[] {
-    return this.#localCounters.flatMap((counter) => {
-      const name = counterNameFor(counter, active);
-      if (name === undefined) return [];
-      const { max, perMs } = counter.limit;
-      return { name, max, perMs, cost: costOf(counter, active) };
-    });
+    return this.#local.keepRoom(deliveries);
   }
 
   /**
@@ -417,8 +294,7 @@ export class RateLimits {
    * The next runs of that `kind` may end as early, so they are charged only at user code.
    */
   postponeCharges(kind: "jobs" | "all"): void {
-    if (this.#lateChargesRemaining <= 0 || kind === "all") this.#lateScope = kind;
-    this.#lateChargesRemaining = LATE_CHARGE_RUN_COUNT;
+    this.#lateCharges.begin(kind);
   }
 
   /** Pauses each shared limit that has no key, so that other processes pause too. */
@@ -427,14 +303,27 @@ export class RateLimits {
       if (!limit.key) store.pause(name, forMs);
     }
   }
-
-  #localCapacity(limit: Pick<RateLimitOptions, "max" | "perMs">, name: string): Capacity {
-    return this.#windows.capacity(name, limit, this.#env.clock.elapsed());
-  }
 }
 
-function keyedFirst(a: Counter, b: Counter): number {
-  return Number(!a.limit.key) - Number(!b.limit.key);
+/**
+ * Puts the limits with a cost first, because only their refusals earn a message a turn. Keyed
+ * limits go before even those, or a message whose key is full could block all keys.
+ */
+function byCheckOrder(a: AnyCounter, b: AnyCounter): number {
+  return Number(!a.limit.key) - Number(!b.limit.key) ||
+    Number(!a.limit.cost) - Number(!b.limit.cost);
+}
+
+/** Returns what a shared limit allows, or undefined if it does not restrict receiving. */
+function allowanceOf({ limit, name, store, turns }: SharedCounter): Allowance | undefined {
+  // The next message's key is unknown, so a keyed limit only matters if its store is failing or
+  // has yet to answer. The empty key serves to check that.
+  const grant = store.peek(limit.key ? `${name}/` : name);
+  const isUnanswered = grant.waitMs === Infinity;
+  if (store.failure || isUnanswered) return grant;
+  if (limit.key) return undefined;
+  const left = grant.left + (store.spares?.count ?? 0);
+  return turns?.allowance(left) ?? { left, waitMs: left > 0 ? 0 : grant.waitMs };
 }
 
 /** Returns true for a keyless limit that is charged before a shared keyed one of longer period. */

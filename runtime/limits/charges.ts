@@ -34,25 +34,6 @@ export interface Charge {
   refuse(waitMs: number): Refusal;
 }
 
-/** A delivery in a booking. */
-export interface Candidate {
-  readonly active: ActiveDelivery;
-  /** Earlier members of its batch that it must not overtake. If one is refused, so is it. */
-  readonly follows: readonly Candidate[];
-  charges: readonly Charge[];
-  /** True if nothing is counted, even if all the charges fit. */
-  onlyLooks: boolean;
-  /** Unset while the delivery may start. */
-  obstacle?: Obstacle | undefined;
-}
-
-/** The charge that has refused a delivery. */
-export interface Obstacle {
-  readonly charge: Charge;
-  /** May query the store. The booking's other requests are answered without waiting for it. */
-  waitMs(): number | Promise<number>;
-}
-
 /**
  * Returns a delivery's charges under one limit, guards first.
  *
@@ -96,6 +77,17 @@ export function chargesOf(
       return { ...refuse(waitMs), unused };
     },
   }];
+}
+
+/** Returns the windows in which a delivery is counted. */
+export function windowsOf(
+  counters: readonly SharedCounter[],
+  active: ActiveDelivery,
+): Pick<Charge, "counter" | "name">[] {
+  return counters.flatMap((counter) => {
+    const name = counterNameFor(counter, active);
+    return name === undefined ? [] : { counter, name };
+  });
 }
 
 /** Returns true if the charge leaves half the window free, and at least 20 starts for a key. */

@@ -106,10 +106,10 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
   },
   {
     name: "starts what the store has not granted",
-    file: "runtime/limits/look_then_take.ts",
-    symbol: "takeFrom",
-    text: `let room = account.taken`,
-    instead: `let room = account.taken + 1`,
+    file: "runtime/limits/window_account.ts",
+    symbol: "WindowAccount.take",
+    text: `let remaining = this.#takenCount`,
+    instead: `let remaining = this.#takenCount + 1`,
     seed: 31,
   },
   {

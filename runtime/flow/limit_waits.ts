@@ -15,16 +15,12 @@
  * `retry.maxLocalDelayMs`, and is then requeued. `bq timers now` cannot reach a delay on the
  * broker, as on `memory()`, Artemis, Pulsar's shared subscriptions and the Redis `zset` layout.
  *
- * A name's `ReturnSchedule` starts over when the worker meets a cancelled job. It outlives a backlog
- * whose timers were dropped, because the worker never sees those messages again. A limit
- * without a key has one schedule for each `concurrency.key`.
+ * `wait_groups.ts` keeps the deliveries that stay, and `return_schedules.ts` spaces the others.
  *
  * @module
  */
 
 import { projectionOf } from "../../core/projection.ts";
-import { BoundedMap } from "../../internal/util/bounded_map.ts";
-import type { Deadline } from "../../internal/util/deadlines.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { choicesOf } from "../delivery/choices.ts";
@@ -34,29 +30,23 @@ import type { Refusal } from "../limits/counters.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import type { RateLimits } from "../limits/rate_limits.ts";
 import { isOrdered } from "./lines.ts";
-
-/** Maximum number of names whose `ReturnSchedule` is remembered. The oldest are forgotten. */
-const MAX_RETURN_SCHEDULES = 10_000;
+import { type Outlook, ReturnSchedules } from "./return_schedules.ts";
+import { WaitGroups } from "./wait_groups.ts";
 
 /** Maximum size of `#keptAsEvidence`. Further deliveries may wait in timers, to block no key. */
 const MAX_KEPT_AS_EVIDENCE = 100;
 
-/** The deliveries that wait in the worker under one name. */
-interface WaitGroup {
-  readonly name: string;
-  readonly deliveries: Set<ActiveDelivery>;
-  readonly waitMs: number;
-  readonly deadline: Deadline | undefined;
-}
+/** Where a refused delivery waits. */
+type Decision =
+  | { readonly kind: "stay" }
+  /** It stays because a timer would erase a crash: see `#mayHaveCrashed`. */
+  | { readonly kind: "stayAsEvidence" }
+  /** It has waited here as long as allowed, and the broker cannot delay it. */
+  | { readonly kind: "requeue" }
+  /** It leaves with a delay. `hidesCrash` is true if it should have stayed as evidence. */
+  | { readonly kind: "delay"; readonly outlook: Outlook; readonly hidesCrash: boolean };
 
-/** When the last message that left the worker under a name is due back, by `Clock.elapsed`. */
-interface ReturnSchedule {
-  /** Its due time at the limit's steady pace. Earlier than `returnMs` if the limit has capacity. */
-  readonly pacedMs: number;
-  readonly returnMs: number;
-  /** The Unix time at which `giveUpTurns` last made the schedule start over. */
-  readonly resetAtMs: number;
-}
+const STAY: Decision = { kind: "stay" };
 
 export class LimitWaits {
   readonly costs: CostWaits = new CostWaits();
@@ -66,13 +56,11 @@ export class LimitWaits {
     | undefined;
   readonly #env: DeliveryEnvironment;
   readonly #lookAhead: number;
-  readonly #tryAgain: (deliveries: ActiveDelivery[]) => void;
-  readonly #groups: Map<string, WaitGroup> = new Map();
-  readonly #groupByDelivery: Map<ActiveDelivery, WaitGroup> = new Map();
+  readonly #groups: WaitGroups;
   /** The deliveries that wait here because a timer would erase a crash: see `#mayHaveCrashed`. */
   readonly #keptAsEvidence: Set<ActiveDelivery> = new Set();
   readonly #waitingSinceMs: WeakMap<ActiveDelivery, number> = new WeakMap();
-  readonly #returnSchedules: Map<string, ReturnSchedule> = new BoundedMap(MAX_RETURN_SCHEDULES);
+  readonly #returnSchedules: ReturnSchedules;
 
   /** @param tryAgain Gets a group's deliveries when their wait is over, and must `remove` them. */
   constructor(
@@ -82,23 +70,17 @@ export class LimitWaits {
   ) {
     this.#env = env;
     this.#lookAhead = lookAhead;
-    this.#tryAgain = tryAgain;
+    this.#groups = new WaitGroups(env, tryAgain);
+    this.#returnSchedules = new ReturnSchedules(env);
   }
 
   get size(): number {
-    return this.#groupByDelivery.size;
+    return this.#groups.deliveryCount;
   }
 
   /** Returns the deliveries whose next try is due by `untilMs`, and the time of the next other try. */
   dueBy(untilMs: number): { readonly due: ActiveDelivery[]; readonly nextAtMs: number } {
-    const due: ActiveDelivery[] = [];
-    let nextAtMs = Infinity;
-    for (const { deliveries, deadline, waitMs } of this.#groups.values()) {
-      if (deadline === undefined || waitMs === Infinity) continue;
-      if (deadline.atMs <= untilMs) due.push(...deliveries);
-      else nextAtMs = Math.min(nextAtMs, deadline.atMs);
-    }
-    return { due, nextAtMs };
+    return this.#groups.dueBy(untilMs);
   }
 
   /** How many deliveries wait here to preserve the broker's count. `Backlog` adds room for them. */
@@ -117,7 +99,7 @@ export class LimitWaits {
   }
 
   hasWaitingFor(name: string): boolean {
-    return this.#groups.has(name) || this.costs.totalOf(name) > 0;
+    return this.#groups.countOf(name) > 0 || this.costs.totalOf(name) > 0;
   }
 
   /** Returns true if a limit has refused the delivery, and has not admitted it since. */
@@ -127,10 +109,7 @@ export class LimitWaits {
 
   /** The longest wait that a limit has given a delivery here; Infinity if a key is paused. */
   get longestWaitMs(): number {
-    return [...this.#groups.values()].reduce(
-      (longestMs, { waitMs }) => Math.max(longestMs, waitMs),
-      0,
-    );
+    return this.#groups.longestWaitMs;
   }
 
   /**
@@ -138,99 +117,85 @@ export class LimitWaits {
    * here. The caller must act on the answer, because this also books the delivery's return time.
    */
   chooseWait(active: ActiveDelivery, refusal: Refusal, limits?: RateLimits): number | undefined {
+    const decision = this.#mustStay(active, refusal, limits) ? STAY : this.#decide(active, refusal);
+    const brokerDelayMs = this.#book(decision, active, refusal);
+    this.#noteRefusal(refusal, brokerDelayMs ?? refusal.waitMs);
+    return brokerDelayMs;
+  }
+
+  /** Records what follows from a decision. Returns the delay, if the delivery leaves. */
+  #book(decision: Decision, active: ActiveDelivery, refusal: Refusal): number | undefined {
+    switch (decision.kind) {
+      case "stay":
+        return undefined;
+      case "stayAsEvidence":
+        this.#keptAsEvidence.add(active);
+        return undefined;
+      case "requeue":
+        return 0;
+      case "delay":
+        if (decision.hidesCrash) this.#warnOfCountReset();
+        return this.#returnSchedules.book(active, refusal, decision.outlook);
+    }
+  }
+
+  /** Returns true if a delivery waits here on any broker, however long that takes. */
+  #mustStay(active: ActiveDelivery, refusal: Refusal, limits: RateLimits | undefined): boolean {
     const { flow, mode } = this.#env;
     // A large cost that waits here for its turn sits out a higher queue's claim too.
     const keepsPromise = refusal.shortage === undefined && !refusal.isPause &&
       flow.strictOrder !== undefined && !mode.endsWithQueue && limits?.awaitsTurn(active) === true;
     // An ordered delivery always waits here, because on the broker it would lose its place.
-    const mustStay = isOrdered(active, this.#env) || keepsPromise;
-    const brokerDelayMs = mustStay ? undefined : this.#bookBrokerDelay(active, refusal);
-    this.#noteRefusal(refusal, brokerDelayMs ?? refusal.waitMs);
-    return brokerDelayMs;
+    if (isOrdered(active, this.#env) || keepsPromise) return true;
+    // The length of the wait is not known yet.
+    if (refusal.undecided) return true;
+    // A worker that stops at an empty queue would not be there for the delivery's turn.
+    return this.costs.mustStay(refusal) && !mode.endsWithQueue;
   }
 
-  #bookBrokerDelay(active: ActiveDelivery, refusal: Refusal): number | undefined {
-    const { clock, choices, companion, options: { retry: { maxLocalDelayMs } } } = this.#env;
-    const { name, waitMs, unused = 0, undecided, cost, limit: { max, perMs, key: keyOf } } =
-      refusal;
-    // The length of the wait is not known yet.
-    if (undecided) return undefined;
-    // A worker that stops at an empty queue would not be there for the delivery's turn.
-    if (this.costs.mustStay(refusal) && !this.#env.mode.endsWithQueue) return undefined;
-    const timerPolicy = keyOf && companion?.link?.waitingPolicyOf(active.delivery);
-    const timerWouldHideCrash = timerPolicy && this.#mayHaveCrashed(active);
-    if (
-      timerWouldHideCrash && this.keptAsEvidence < MAX_KEPT_AS_EVIDENCE &&
-      !this.#env.mode.endsWithQueue
-    ) {
-      this.#keptAsEvidence.add(active);
-      return undefined;
+  /** Decides for a delivery that may leave. It changes nothing. */
+  #decide(active: ActiveDelivery, refusal: Refusal): Decision {
+    const { clock, choices, companion, mode, options: { retry: { maxLocalDelayMs } } } = this.#env;
+    const timerPolicy = refusal.limit.key && companion?.link?.waitingPolicyOf(active.delivery);
+    const hidesCrash = timerPolicy ? this.#mayHaveCrashed(active) : false;
+    if (hidesCrash && this.keptAsEvidence < MAX_KEPT_AS_EVIDENCE && !mode.endsWithQueue) {
+      return { kind: "stayAsEvidence" };
     }
     // The broker, or the timer store, determines the strategy: see `Choices.rateLimited`.
     const { rateLimited: waitStrategy } = timerPolicy ? choicesOf(timerPolicy) : choices;
     const nowMs = clock.elapsed();
     const waitedMs = nowMs - (this.#waitingSinceMs.get(active) ?? nowMs);
-    if (waitStrategy === "keep") return undefined;
-    if (waitStrategy === "delayOnce" && !canSpareDelivery(active.delivery)) return undefined;
+    if (waitStrategy === "keep") return STAY;
+    if (waitStrategy === "delayOnce" && !canSpareDelivery(active.delivery)) return STAY;
     // A broker without delays would redeliver immediately, so first wait here as long as allowed.
-    if (waitStrategy === "requeue") return waitedMs >= maxLocalDelayMs ? 0 : undefined;
-    const waitingAhead = cost === undefined
-      ? this.#groups.get(name)?.deliveries.size ?? 0
-      : this.costs.totalOf(name);
-    const untilStartMs = waitMs + Math.floor(waitingAhead / max) * perMs;
-    // A short wait stays here, unless the worker needs the room for other keys: it is full, or holds
-    // enough of this key's costs. A strict `priority` never has enough, because the deliveries that
-    // wait here keep their key from the lower queues.
-    const hasEnoughOfKey = active.placement.limitCosts !== undefined &&
-      !this.#env.flow.strictOrder &&
-      waitingAhead > LARGE_FRACTION * max;
-    const isFull = this.#env.tally.blocked.count - this.costs.setAsideCount >= this.#lookAhead;
-    const makesRoom = keyOf !== undefined && (isFull || hasEnoughOfKey);
-    if (waitedMs + untilStartMs <= maxLocalDelayMs && !makesRoom) return undefined;
-    if (timerWouldHideCrash) this.#warnOfCountReset();
-    // Space the returns at the pace of the limit, so that each message is sent away only about
-    // once. After a pause, the limit may have `unused` capacity. Backdating the schedule by that
-    // many steps lets as many messages return together.
-    const stepMs = perMs / max;
-    const starts = cost ?? 1;
-    const earliestPacedMs = nowMs + untilStartMs -
-      Math.max(0, unused - waitingAhead - starts) * stepMs;
-    const scheduleName = keyOf ? name : this.#tenantScheduleOf(active, name);
-    const previous = this.#returnSchedules.get(scheduleName);
-    const pacedMs = Math.max(
-      earliestPacedMs,
-      previous && previous.returnMs > nowMs ? previous.pacedMs + starts * stepMs : earliestPacedMs,
-    );
-    const returnMs = Math.max(pacedMs, nowMs + untilStartMs);
-    const resetAtMs = previous?.resetAtMs ?? -Infinity;
-    this.#returnSchedules.set(scheduleName, { pacedMs, returnMs, resetAtMs });
-    return returnMs - nowMs;
+    if (waitStrategy === "requeue") return waitedMs >= maxLocalDelayMs ? { kind: "requeue" } : STAY;
+    const outlook = this.#outlookOf(refusal, nowMs);
+    const isShortWait = waitedMs + outlook.untilStartMs <= maxLocalDelayMs;
+    if (isShortWait && !this.#mustMakeRoom(active, refusal, outlook)) return STAY;
+    return { kind: "delay", outlook, hidesCrash };
+  }
+
+  #outlookOf({ name, waitMs, cost, limit: { max, perMs } }: Refusal, nowMs: number): Outlook {
+    const waitingAhead = cost === undefined ? this.#groups.countOf(name) : this.costs.totalOf(name);
+    return { nowMs, waitingAhead, untilStartMs: waitMs + Math.floor(waitingAhead / max) * perMs };
   }
 
   /**
-   * If a queue is fair or caps its keys, each tenant has its own schedule under a limit without a
-   * key, so that none returns behind another's backlog. Such a limit stops the worker's receiving,
-   * which bounds the extra trips. A limit with a key does not.
+   * Returns true if the worker needs the room for other keys: it is full, or holds enough of this
+   * key's costs. A strict `priority` never has enough, because the deliveries that wait here keep
+   * their key from the lower queues.
    */
-  #tenantScheduleOf({ placement: { key = "" } }: ActiveDelivery, counterName: string): string {
-    return this.#env.flow.byKey ? `${counterName}\n${key}` : counterName;
+  #mustMakeRoom(active: ActiveDelivery, { limit }: Refusal, { waitingAhead }: Outlook): boolean {
+    const { flow, tally } = this.#env;
+    const hasEnoughOfKey = active.placement.limitCosts !== undefined && !flow.strictOrder &&
+      waitingAhead > LARGE_FRACTION * limit.max;
+    const isFull = tally.blocked.count - this.costs.setAsideCount >= this.#lookAhead;
+    return limit.key !== undefined && (isFull || hasEnoughOfKey);
   }
 
-  /**
-   * Lets the schedules of a cancelled job's counters start over, because the booked turns probably
-   * belong to its cancelled siblings. Those keep returning for hours, and must not send a new
-   * backlog away again and again. So only a job that was created after the last reset counts.
-   */
+  /** Called for a cancelled job. See `ReturnSchedules.startOver`. */
   giveUpTurns(active: ActiveDelivery, counterNames: readonly string[]): void {
-    const { delivery } = active;
-    const tenantSchedules = counterNames.map((name) => this.#tenantScheduleOf(active, name));
-    for (const name of new Set([...counterNames, ...tenantSchedules])) {
-      const schedule = this.#returnSchedules.get(name);
-      if (schedule === undefined) continue;
-      if ((projectionOf(delivery.body)?.createdAtMs ?? 0) <= schedule.resetAtMs) continue;
-      const resetAtMs = this.#env.clock.now();
-      this.#returnSchedules.set(name, { pacedMs: -Infinity, returnMs: -Infinity, resetAtMs });
-    }
+    this.#returnSchedules.startOver(active, counterNames);
   }
 
   /**
@@ -263,34 +228,8 @@ export class LimitWaits {
     if (!this.#waitingSinceMs.has(active)) {
       this.#waitingSinceMs.set(active, this.#env.clock.elapsed());
     }
-    const name = this.#groupNameOf(refusal);
     this.costs.add(active, refusal);
-    const group = this.#groups.get(name) ?? this.#createGroup(name, refusal);
-    group.deliveries.add(active);
-    this.#groups.set(name, group);
-    this.#groupByDelivery.set(active, group);
-  }
-
-  /** Other waits than the counter's own get a prefix that no counter's name has. */
-  #groupNameOf({ name, undecided, shortage }: Refusal): string {
-    if (undecided) return `\n${name}`;
-    // Each cost fits at another time.
-    return shortage
-      ? `\n${Math.ceil(this.#env.clock.elapsed() + shortage.retryMs)}\n${name}`
-      : name;
-  }
-
-  #createGroup(name: string, { waitMs, isPause, undecided, shortage }: Refusal): WaitGroup {
-    const { deadlines, options: { retry: { maxLocalDelayMs } } } = this.#env;
-    const deliveries = new Set<ActiveDelivery>();
-    const tryAgain = (): void => this.#tryAgain([...deliveries]);
-    void undecided?.then(tryAgain);
-    const deadline = undecided ? undefined : deadlines.add(
-      Math.min(shortage?.retryMs ?? waitMs, Math.max(maxLocalDelayMs, 1_000)),
-      tryAgain,
-    );
-    // A pause counts as endless, so that a shutdown does not wait for it.
-    return { name, deliveries, deadline, waitMs: isPause ? Infinity : waitMs };
+    this.#groups.add(active, refusal);
   }
 
   /** Resets a delivery's waiting time, because the limit admitted it but it could not run. */
@@ -300,14 +239,9 @@ export class LimitWaits {
 
   /** Removes a delivery, which must be waiting here. */
   remove(active: ActiveDelivery): void {
-    const group = this.#groupByDelivery.get(active)!;
-    this.#groupByDelivery.delete(active);
+    this.#groups.remove(active);
     this.#keptAsEvidence.delete(active);
     this.costs.remove(active);
-    group.deliveries.delete(active);
-    if (group.deliveries.size > 0) return;
-    this.#groups.delete(group.name);
-    this.#env.deadlines.remove(group.deadline);
   }
 }
 

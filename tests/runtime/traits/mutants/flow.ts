@@ -71,7 +71,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Service Bus: does not let a rate-limited message wait in the companion",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.#bookBrokerDelay",
+    symbol: "LimitWaits.#decide",
     text: `companion?.link?.waitingPolicyOf(active.delivery)`,
     instead: `undefined`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -87,7 +87,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "SQS: spends any number of deliveries on a rate limit",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.#bookBrokerDelay",
+    symbol: "LimitWaits.#decide",
     text: `waitStrategy === "delayOnce"`,
     instead: `false`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -95,7 +95,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "RabbitMQ: conserves deliveries under a rate limit, as if it were SQS",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.#bookBrokerDelay",
+    symbol: "LimitWaits.#decide",
     text: `waitStrategy === "delayOnce"`,
     instead: `true`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -103,7 +103,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Redis: requeues a rate-limited message of a list immediately",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.#bookBrokerDelay",
+    symbol: "LimitWaits.#decide",
     text: `waitStrategy === "requeue"`,
     instead: `false`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -111,7 +111,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "RabbitMQ: does not let the broker delay a rate-limited message",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.#bookBrokerDelay",
+    symbol: "LimitWaits.#decide",
     text: `waitStrategy === "requeue"`,
     instead: `true`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -119,7 +119,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Service Bus: spends a delivery on a rate limit although it cannot delay",
     file: "runtime/flow/limit_waits.ts",
-    symbol: "LimitWaits.#bookBrokerDelay",
+    symbol: "LimitWaits.#decide",
     text: `waitStrategy === "keep"`,
     instead: `false`,
     killedBy: "tests/runtime/traits/limits_test.ts",

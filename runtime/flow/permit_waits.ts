@@ -11,8 +11,8 @@
  * Other workers cannot use the permit of an admitted delivery. So only the oldest deliveries are
  * admitted, hardly more than can start, and a permit is taken back if it is due to another worker.
  *
- * If the store is far away, the worker asks for both permits together, and shortly before a rate
- * limit's wait is over. Otherwise the store's round trips would add to each of the limit's periods.
+ * This file keeps the waiting and the admitted deliveries. `permit_taker.ts` takes their permits,
+ * and `permit_demand.ts` announces those that are missing.
  *
  * @module
  */
@@ -21,58 +21,16 @@ import type { Deadline } from "../../internal/util/deadlines.ts";
 import type { SharedCaps } from "../api/flow_options.ts";
 import { groupPerKeyOf } from "../api/queue_options.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
-import type { CapKey, PermitHolder } from "../delivery/permit_holder.ts";
+import type { PermitHolder } from "../delivery/permit_holder.ts";
 import type { WorkerLink } from "../delivery/worker_link.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import { MAX_DEPENDENCY_WAIT_MS } from "../delivery/mode.ts";
-import { Permit, RunPermits } from "../delivery/permit.ts";
 import type { Gate } from "./gate.ts";
-import type { LimitWaits } from "./limit_waits.ts";
+import { byArrival, leadMsOf, type PermitCounts, PermitDemand } from "./permit_demand.ts";
+import type { PermitBacklog, PermitWaitsOwner } from "./permit_owner.ts";
+import { PermitTaker, TOTAL_CAP } from "./permit_taker.ts";
 
-/** How long a silent worker keeps its permits if its deliveries have no lease. */
-const DEFAULT_LEASE_MS = 90_000;
-
-/**
- * A permit reaches another worker in about this time. If a rate limit would keep it idle here for
- * longer, it goes to a worker that wants it.
- */
-const HANDOVER_MS = 40;
-
-/** If a permit takes at least this long to get, the worker asks before a rate limit's wait is over. */
-const MIN_LEAD_MS = 10;
-
-/** Allows for jitter, and for a write that loses a race. */
-const LEAD_FACTOR = 1.5;
-
-/** What the permits need to know of their worker. */
-export interface PermitWaitsOwner {
-  /** The free slots, apart from those that other queues claim. */
-  unclaimedSlots(): number;
-  /** False while the gate is closed, or the deliveries that wait are about to be requeued. */
-  mayStart(): boolean;
-  /** The number of messages that the worker receives before a slot is free. */
-  prefetchCount(): number;
-  /** Called when the worker has had neither a permit nor a running handler for a long time. */
-  starved(): void;
-}
-
-export interface PermitBacklog {
-  readonly limitWaits: Pick<LimitWaits, "dueBy">;
-  /** Returns the number of deliveries and batches that need only a slot and a total permit. */
-  readyCount(): number;
-  /** Returns the members of the batch that a delivery would join now. */
-  batchOf(active: ActiveDelivery): readonly ActiveDelivery[];
-  /** Returns the number of deliveries in batches that are still filling. */
-  gatheredCount(): number;
-  /** Returns the keys whose next delivery waits only for one that is running or being settled. */
-  keysAboutToAdvance(): Iterable<string>;
-  /** Ends the wait for more members of every batch. */
-  closeBatches(): void;
-  /** Lets a delivery that has its permits go on. */
-  admit(active: ActiveDelivery): void;
-  /** Takes an admitted delivery off the list in which it waits. */
-  withdraw(active: ActiveDelivery): void;
-}
+export type { PermitWaitsOwner };
 
 /** The permits of one worker's deliveries, until their handlers start. */
 export class PermitWaits {
@@ -85,17 +43,15 @@ export class PermitWaits {
   holder: PermitHolder | undefined;
   readonly #env: DeliveryEnvironment;
   readonly #caps: SharedCaps;
-  /** True if `perKey` counts in all queues of `priority`, so that it needs permits too. */
-  readonly #hasGroupKeyCap: boolean;
-  readonly #gate: Gate;
   readonly #owner: PermitWaitsOwner;
   readonly #backlog: PermitBacklog;
+  readonly #taker: PermitTaker;
+  readonly #demand: PermitDemand;
+  /** The deliveries in the state `awaitingPermit`. */
   readonly #waiting: Set<ActiveDelivery> = new Set();
+  /** The deliveries that hold permits, and have not started. */
   readonly #admitted: Set<ActiveDelivery> = new Set();
   #starvationTimer: Deadline | undefined;
-  #leadTimer: Deadline | undefined;
-  /** The longest lease with which a delivery has arrived. */
-  #leaseMs = 0;
 
   constructor(
     env: DeliveryEnvironment,
@@ -105,15 +61,15 @@ export class PermitWaits {
   ) {
     this.#env = env;
     this.#caps = env.flow.shared ?? {};
-    this.#hasGroupKeyCap = groupPerKeyOf(env) !== undefined;
-    this.#gate = gate;
     this.#owner = owner;
     this.#backlog = backlog;
+    this.#taker = new PermitTaker(env, gate, backlog, this);
+    this.#demand = new PermitDemand(env, gate, owner, backlog, this.#taker);
   }
 
   /** True if ready deliveries cannot start, because the total cap is full. */
   get isTotalFull(): boolean {
-    return this.holder?.isFull(null) === true && this.holder.idle(null) <= 0;
+    return this.holder?.isFull(TOTAL_CAP) === true && this.holder.idle(TOTAL_CAP) <= 0;
   }
 
   /** True if other workers hold every permit of the total cap. */
@@ -131,28 +87,16 @@ export class PermitWaits {
   /** True if deliveries wait only because other queues of `priority` are running their keys. */
   get awaitsOtherQueues(): boolean {
     return this.#caps.perKey === undefined && this.#waiting.size > 0 && !this.isTotalFull &&
-      this.#hasGroupKeyCap;
-  }
-
-  /** How long the worker needs no permit, because it has used up a rate limit of its own. */
-  get #spentMs(): number {
-    return this.#gate.limits?.exhaustedLocallyMs ?? 0;
+      groupPerKeyOf(this.#env) !== undefined;
   }
 
   get #lacksTotal(): boolean {
-    return this.#caps.max !== undefined && (this.holder?.idle(null) ?? 0) <= 0;
+    return this.#caps.max !== undefined && (this.holder?.idle(TOTAL_CAP) ?? 0) <= 0;
   }
 
-  /**
-   * How long before the end of a rate limit's wait the worker asks for permits. Undefined if that
-   * would keep permits from other workers: they lack some, or the waits are hardly longer than this.
-   */
+  /** See `leadMsOf`. */
   get leadMs(): number | undefined {
-    const gainMs = this.holder ? this.holder.gainMs : 0;
-    if (gainMs === undefined) return undefined;
-    if (gainMs < MIN_LEAD_MS) return 0;
-    const leadMs = LEAD_FACTOR * gainMs;
-    return this.#env.flow.rateLimits.some(({ perMs }) => leadMs > perMs / 2) ? undefined : leadMs;
+    return leadMsOf(this.holder, this.#env.flow.rateLimits);
   }
 
   /** True if no handler runs, and the store has refused a permit or is failing. */
@@ -178,20 +122,21 @@ export class PermitWaits {
     return link.permits({ ...this.#caps, name }, onChange, options.random());
   }
 
-  arrived({ delivery: { leaseUntilMs } }: ActiveDelivery): void {
-    const leaseMs = leaseUntilMs === undefined
-      ? DEFAULT_LEASE_MS
-      : Math.ceil(leaseUntilMs - this.#env.clock.now());
-    this.#leaseMs = Math.max(this.#leaseMs, leaseMs);
+  arrived(active: ActiveDelivery): void {
+    this.#demand.recordLease(active);
   }
 
   /** Returns true if a delivery has the permits that come before a slot. If not, it waits here. */
   admitOrKeep(active: ActiveDelivery): boolean {
-    const key = this.#missingCap(active);
-    if (key === undefined || this.#shareWithBatch(active)) return true;
-    active.moveTo("awaitingPermit");
-    this.#waiting.add(active);
-    if (!this.holder?.isFull(key)) this.expectedCount++;
+    const cap = this.#taker.missingCap(active);
+    if (cap === undefined) return true;
+    const hasJoinedBatch = this.#taker.shareWithBatch(active);
+    if (hasJoinedBatch) {
+      if (!this.#waiting.has(active)) this.#admitted.add(active);
+      return true;
+    }
+    this.#keep(active);
+    if (!this.holder?.isFull(cap)) this.expectedCount++;
     this.#env.wake();
     return false;
   }
@@ -212,11 +157,7 @@ export class PermitWaits {
   /** Takes the total permit for one handler call. `hasTotalPermit` must have just returned true. */
   start(members: readonly ActiveDelivery[]): void {
     for (const active of members) this.#admitted.delete(active);
-    if (this.#missingTotal(members[0]!)) {
-      const permit = this.#take(null, members[0]!)!;
-      for (const active of members) this.#permitsOf(active).total = permit.share();
-      permit.release();
-    }
+    this.#taker.takeTotal(members);
   }
 
   /** Moves permits to the deliveries that should have them, and announces what is still missing. */
@@ -225,48 +166,35 @@ export class PermitWaits {
     if (holder === undefined) return;
     const mayStart = this.#owner.mayStart();
     const { leadMs = 0 } = this;
-    const isSpent = this.#spentMs > leadMs;
+    const isSpent = this.#demand.spentMs > leadMs;
     // A spent worker asks for no total permit, so a key's permit would be of no use to a delivery.
     const mayAdmit = mayStart && !(isSpent && this.#caps.max !== undefined);
-    for (const active of this.#admitted) {
-      const { batchRoute, key } = active.placement;
-      const mayKeep = isSingle(active) ? mayAdmit : mayStart;
-      if (!mayKeep || this.#mustGiveUpPermits(active)) this.#takeBack(active);
-      else if (batchRoute && this.#isKeyNeededElsewhere(key!)) this.#backlog.closeBatches();
-    }
-    const demand = new Map<CapKey, number>();
-    if (mayAdmit) this.#admitWaiting(demand);
-    this.expectedCount = 0;
-    for (const active of this.#waiting) {
-      if (!holder.isFull(this.#missingCap(active)!)) this.expectedCount++;
-    }
-    const readyCount = Math.min(this.#backlog.readyCount(), this.#owner.unclaimedSlots());
-    if (mayStart && this.#caps.max !== undefined && readyCount > 0) addTo(demand, null, readyCount);
-    // A key's permit is free before its delivery is settled, and a lower queue must not slip in then.
-    for (const key of mayStart && this.#hasGroupKeyCap ? this.#backlog.keysAboutToAdvance() : []) {
-      addTo(demand, key, 1);
-    }
-    if (mayStart && leadMs > 0) this.#askInAdvance(demand, leadMs);
-    holder.want(isSpent ? new Map() : demand, this.#leaseMs);
+    this.#reviewAdmitted(mayStart, mayAdmit);
+    const missing: PermitCounts = new Map();
+    if (mayAdmit) this.#admitWaiting(holder, missing);
+    this.expectedCount = this.#countExpected(holder);
+    this.#demand.addUpcoming(missing, mayStart);
+    if (mayStart && leadMs > 0) this.#demand.addInAdvance(missing, leadMs, this.expectedCount);
+    holder.want(isSpent ? new Map() : missing, this.#demand.leaseMs);
     this.#watchStarvation();
   }
 
-  /** Adds to `demand` what deliveries will need by the time that a distant store has granted it. */
-  #askInAdvance(demand: Map<CapKey, number>, leadMs: number): void {
-    const { clock, deadlines, wake } = this.#env;
-    const nowMs = clock.elapsed();
-    const { due, nextAtMs } = this.#backlog.limitWaits.dueBy(nowMs + leadMs);
-    const room = Math.max(0, this.#owner.unclaimedSlots() - this.#backlog.readyCount());
-    for (const active of due.sort(byArrival).slice(0, room)) {
-      const key = this.#missingCap(active);
-      if (typeof key === "string") addTo(demand, key, 1);
+  #countExpected(holder: PermitHolder): number {
+    let count = 0;
+    for (const active of this.#waiting) {
+      if (!holder.isFull(this.#taker.missingCap(active)!)) count++;
     }
-    const totalCount = Math.min(room, due.length + this.expectedCount);
-    if (this.#caps.max !== undefined && totalCount > 0) addTo(demand, null, totalCount);
-    const spentMs = this.#spentMs;
-    const waitMs = spentMs > leadMs ? spentMs : nextAtMs - nowMs;
-    deadlines.remove(this.#leadTimer);
-    this.#leadTimer = deadlines.add(waitMs - leadMs, wake);
+    return count;
+  }
+
+  /** Takes back the permits that admitted deliveries may no longer keep. */
+  #reviewAdmitted(mayStart: boolean, mayKeepSingles: boolean): void {
+    for (const active of this.#admitted) {
+      const { batchRoute, key } = active.placement;
+      const mayKeep = isSingle(active) ? mayKeepSingles : mayStart;
+      if (!mayKeep || this.#mustGiveUpPermits(active)) this.#takeBack(active);
+      else if (batchRoute && this.#isKeyNeededElsewhere(key!)) this.#backlog.closeBatches();
+    }
   }
 
   #mustGiveUpPermits(active: ActiveDelivery): boolean {
@@ -276,7 +204,7 @@ export class PermitWaits {
     // Gathering a batch or isolating a suspect can take longer than the worker's turn. If they lost
     // their permits then, they would start over in every turn, and never run.
     return Boolean(permits?.key && !holder.isRenewed(placement.key!)) ||
-      Boolean(permits?.total && !holder.isRenewed(null));
+      Boolean(permits?.total && !holder.isRenewed(TOTAL_CAP));
   }
 
   /** Another worker needs the key's permit, or a queue whose turn in `priority` comes first. */
@@ -284,91 +212,52 @@ export class PermitWaits {
     return this.holder!.idle(key) < 0 || this.holder!.isWantedAhead?.(key) === true;
   }
 
-  #takeBack(active: ActiveDelivery): void {
-    this.#backlog.withdraw(active);
+  #keep(active: ActiveDelivery): void {
     active.moveTo("awaitingPermit");
     this.#waiting.add(active);
   }
 
-  /** Admits the deliveries that can have their permits, and counts the others in `demand`. */
-  #admitWaiting(demand: Map<CapKey, number>): void {
+  #admit(active: ActiveDelivery): void {
+    this.#waiting.delete(active);
+    this.#admitted.add(active);
+    this.#backlog.admit(active);
+    this.#env.wake();
+  }
+
+  #takeBack(active: ActiveDelivery): void {
+    // The backlog calls `forget`, which gives the permits back.
+    this.#backlog.withdraw(active);
+    this.#keep(active);
+  }
+
+  /** Admits the deliveries that can have their permits, and counts the others in `missing`. */
+  #admitWaiting(holder: PermitHolder, missing: PermitCounts): void {
     if (this.#waiting.size === 0) return;
-    const idleTotal = this.#caps.max === undefined || !this.holder!.isFull(null)
-      ? Infinity
-      : this.holder!.idle(null);
-    const maxSingles = Math.max(0, Math.min(this.#owner.unclaimedSlots(), idleTotal)) +
-      Math.max(1, this.#owner.prefetchCount());
+    const maxSingles = this.#maxSingles(holder);
     const singles = [...this.#admitted].filter(isSingle).sort(byArrival);
     for (const active of [...this.#waiting].sort(byArrival)) {
       // An older delivery displaces the youngest, or a busy key could keep it waiting forever.
-      const displaced = isSingle(active) && singles.length >= maxSingles
-        ? singles.at(-1)
-        : undefined;
-      if (displaced && displaced.arrival < active.arrival) continue;
-      const missingKey = this.#takeAll(active);
-      if (missingKey !== undefined) {
+      const mustDisplace = isSingle(active) && singles.length >= maxSingles;
+      if (mustDisplace && singles.at(-1)!.arrival < active.arrival) continue;
+      const fullCap = this.#taker.takeBeforeSlot(active);
+      if (fullCap !== undefined) {
         // The members of a batch need one permit between them.
         const maxCount = active.placement.batchRoute ? 1 : maxSingles;
-        demand.set(missingKey, Math.min(maxCount, (demand.get(missingKey) ?? 0) + 1));
+        missing.set(fullCap, Math.min(maxCount, (missing.get(fullCap) ?? 0) + 1));
         continue;
       }
-      if (displaced) this.#takeBack(singles.pop()!);
-      if (isSingle(active)) singles.splice(singles.findLastIndex(isBefore(active)) + 1, 0, active);
-      this.#waiting.delete(active);
-      this.#admitted.add(active);
-      this.#backlog.admit(active);
-      this.#env.wake();
+      if (mustDisplace) this.#takeBack(singles.pop()!);
+      if (isSingle(active)) insertByArrival(singles, active);
+      this.#admit(active);
     }
   }
 
-  /** Takes the permits that come before a slot. Returns the cap that has none, if there is one. */
-  #takeAll(active: ActiveDelivery): CapKey | undefined {
-    if (this.#shareWithBatch(active)) return undefined;
-    for (let key = this.#missingCap(active); key !== undefined; key = this.#missingCap(active)) {
-      const permit = this.#take(key, active);
-      if (permit === undefined) return key;
-      this.#permitsOf(active)[key === null ? "total" : "key"] = permit;
-    }
-    return undefined;
-  }
-
-  /** Gives a batch's new member the permit that its key already has there, if any. */
-  #shareWithBatch(active: ActiveDelivery): boolean {
-    const { key, batchRoute } = active.placement;
-    const sibling = batchRoute &&
-      this.#backlog.batchOf(active).find(({ placement }) => placement.key === key);
-    const permit = sibling?.permits?.key?.share();
-    if (permit === undefined) return false;
-    this.#permitsOf(active).key = permit;
-    if (!this.#waiting.has(active)) this.#admitted.add(active);
-    return true;
-  }
-
-  /** Returns the next cap whose permit a delivery needs before it may wait for a slot. */
-  #missingCap(active: ActiveDelivery): CapKey | undefined {
-    const { key, suspect } = active.placement;
-    const hasKeyCap = this.#caps.perKey !== undefined || this.#hasGroupKeyCap;
-    if (hasKeyCap && key !== undefined && !active.permits?.key) return key;
-    return suspect && this.#missingTotal(active) ? null : undefined;
-  }
-
-  #missingTotal({ permits }: ActiveDelivery): boolean {
-    return this.#caps.max !== undefined && permits?.total === undefined;
-  }
-
-  #take(key: CapKey, active: ActiveDelivery): Permit | undefined {
-    const giveBack = this.holder!.take(key);
-    return giveBack && new Permit(() => {
-      // The total permit can serve another key, so the limits with a key do not keep it idle.
-      const countsKeys = key !== null;
-      const maxIdleMs = HANDOVER_MS + (this.leadMs ?? 0);
-      giveBack(() => (this.#gate.limits?.knownWaitMs(active, countsKeys) ?? 0) > maxIdleMs);
-      this.#env.wake();
-    });
-  }
-
-  #permitsOf(active: ActiveDelivery): RunPermits {
-    return active.permits ??= new RunPermits(this.#env.clock);
+  /** Returns how many single deliveries may be admitted together. It is at least 1. */
+  #maxSingles(holder: PermitHolder): number {
+    const isTotalFull = this.#caps.max !== undefined && holder.isFull(TOTAL_CAP);
+    const idleTotal = isTotalFull ? holder.idle(TOTAL_CAP) : Infinity;
+    const startableCount = Math.max(0, Math.min(this.#owner.unclaimedSlots(), idleTotal));
+    return startableCount + Math.max(1, this.#owner.prefetchCount());
   }
 
   /** `consume()` must return, even if other workers keep the cap full. */
@@ -389,14 +278,7 @@ function isSingle({ placement }: ActiveDelivery): boolean {
   return placement.batchRoute === undefined && !placement.suspect;
 }
 
-function addTo(demand: Map<CapKey, number>, key: CapKey, count: number): void {
-  demand.set(key, (demand.get(key) ?? 0) + count);
-}
-
-function byArrival(a: ActiveDelivery, b: ActiveDelivery): number {
-  return a.arrival - b.arrival;
-}
-
-function isBefore(active: ActiveDelivery): (other: ActiveDelivery) => boolean {
-  return (other) => other.arrival < active.arrival;
+function insertByArrival(sorted: ActiveDelivery[], active: ActiveDelivery): void {
+  const lastOlder = sorted.findLastIndex(({ arrival }) => arrival < active.arrival);
+  sorted.splice(lastOlder + 1, 0, active);
 }

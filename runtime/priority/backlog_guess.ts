@@ -11,17 +11,14 @@
  * one after another. So for a while after each, an arrival ends the drained state only if a count
  * confirms it, and no slot waits for that count.
  *
- * The broker may count messages that only other workers can get, as in their partitions. Once counted
- * messages have failed to come, the queue no longer waits for any, until some come in time.
+ * `backlog_counts.ts` decides how often the broker is asked, and whether its counts are believed.
  *
  * @module
  */
 
-import type { Deadline } from "../../internal/util/deadlines.ts";
+import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
-
-/** Requested messages are late after this time, plus two round trips. */
-const MARGIN_MS = 10;
+import { CountPace, CountTrust } from "./backlog_counts.ts";
 
 /** The longest wait for messages that the broker has counted, or cannot count. */
 const MAX_WAIT_MS = 1_000;
@@ -29,150 +26,199 @@ const MAX_WAIT_MS = 1_000;
 /** Replaces `MAX_WAIT_MS` for a counted backlog at the start, when subscribing may take seconds. */
 const MAX_FIRST_WAIT_MS = 5_000;
 
-/** The least time between two counts that end no wait. */
-const RECOUNT_MS = 100;
-
 /** The most time that wrong guesses may take, as a fraction. */
 const MAX_WASTED_SHARE = 1 / 100;
 
 /** Bounds the time after a wrong guess, for a broker whose counts are late or refused. */
 const MAX_DOUBT_MS = 30_000;
 
-/** A wait for messages that is being timed. */
-interface Request {
-  readonly sinceMs: number;
-  /** The most messages that the worker has had room for since then. */
-  wanted: number;
-  arrived: number;
-  /** Those of `arrived` that could take a slot. */
-  usable: number;
-  /** The value of `arrived` once all that the broker last counted is here. */
-  counted?: number;
-  readonly timers: Deadline[];
-}
+type State =
+  /** No message has arrived yet, and a backlog is assumed. */
+  | "starting"
+  /** A backlog is assumed, but at most single messages have shown it. */
+  | "assumed"
+  /** More than a single message has shown the backlog since the queue was last drained. */
+  | "confirmed"
+  /** The queue counts as empty, and no request is timed. */
+  | "drained";
 
 /** One queue's guess. Times are by `Clock.elapsed`. */
 export class BacklogGuess {
-  isDrained = false;
-  /** True if more than a single message has shown the backlog since the queue was last drained. */
-  isConfirmed = false;
-  /** How long it last took to find out that the queue is drained. */
-  wastedMs = 0;
   readonly #env: DeliveryEnvironment;
   /** Returns the number of waiting messages, or 0 if that would say nothing. */
   readonly #count: () => Promise<number>;
-  #request: Request | undefined;
-  /** True until the first message arrives, or the queue is first drained. */
-  #isStarting = true;
-  /** False while the broker seems to count messages that this worker cannot get. */
-  #trustsCount = true;
-  /** When the last request began that was given up for that reason. */
-  #cutShortAtMs = -Infinity;
-  #roundTripMs = 2;
-  #nextCountAtMs = -Infinity;
-  /** When an arrival last ended the drained state. */
-  #guessedAtMs = -Infinity;
-  #doubtsUntilMs = -Infinity;
+  readonly #pace: CountPace;
+  readonly #trust: CountTrust = new CountTrust(MAX_WAIT_MS / 2);
+  #state: State = "starting";
+  #request: TimedRequest | undefined;
+  #wastedMs = 0;
+  /** When an arrival last ended the drained state, and for how long after that none may. */
+  #lastGuess: { readonly atMs: number; doubtMs: number } | undefined;
 
   constructor(env: DeliveryEnvironment, count: () => Promise<number>) {
     this.#env = env;
     this.#count = count;
+    this.#pace = new CountPace(env.clock);
+  }
+
+  get isDrained(): boolean {
+    return this.#state === "drained";
+  }
+
+  get isConfirmed(): boolean {
+    return this.#state === "confirmed";
+  }
+
+  /** How long it last took to find out that the queue is drained. */
+  get wastedMs(): number {
+    return this.#wastedMs;
+  }
+
+  /** Called when the worker could not notice a new backlog. */
+  stoppedWatching(): void {
+    if (this.isDrained) this.#state = "assumed";
   }
 
   /** Called after each pass, with the number of messages that the worker is asking for or could. */
   asking(messageCount: number): void {
-    if (this.isDrained || messageCount <= 0) return this.#stopTiming();
-    if (this.#request) {
-      this.#request.wanted = Math.max(this.#request.wanted, messageCount);
-      return;
-    }
-    const { clock, deadlines } = this.#env;
-    const sinceMs = clock.elapsed();
-    const lateAtMs = Math.max(this.#nextCountAtMs, sinceMs + MARGIN_MS + 2 * this.#roundTripMs);
-    const timers = [
-      deadlines.at(lateAtMs, () => void this.#askBroker()),
-      deadlines.at(sinceMs + MAX_WAIT_MS, () => this.#giveUp()),
-    ];
-    this.#request = { sinceMs, wanted: messageCount, arrived: 0, usable: 0, timers };
+    if (this.isDrained || messageCount <= 0) this.#stopTiming();
+    else if (this.#request) this.#request.want(messageCount);
+    else this.#startTiming(messageCount);
   }
 
   /** @param heldUpCount How many of the messages must wait for their key, and so fill no slot. */
   arrived(messageCount: number, heldUpCount: number): void {
-    this.#isStarting = false;
+    if (this.#state === "starting") this.#state = "assumed";
     const nowMs = this.#env.clock.elapsed();
     const usableCount = messageCount - heldUpCount;
-    // Those messages were merely slower than the count.
-    if (usableCount > 0 && nowMs - this.#cutShortAtMs < MAX_WAIT_MS / 2) this.#trustsCount = true;
-    const mayEndDrain = this.isDrained && usableCount > 0;
-    if (mayEndDrain && nowMs >= this.#doubtsUntilMs) {
-      this.isDrained = false;
-      this.#guessedAtMs = nowMs;
-    } else if (mayEndDrain && nowMs >= this.#nextCountAtMs) void this.#checkForBacklog();
-    if (!this.isDrained && usableCount > 1) this.isConfirmed = true;
-    if (this.#request === undefined) return;
-    this.#request.arrived += messageCount;
-    this.#request.usable += usableCount;
-    if (this.#request.usable >= this.#request.wanted) {
-      this.isConfirmed = true;
-      this.#trustsCount = true;
+    if (usableCount > 0) this.#trust.recordArrival(nowMs);
+    if (usableCount > 0 && this.isDrained) this.#reconsiderDrain(nowMs);
+    if (usableCount > 1 && !this.isDrained) this.#state = "confirmed";
+    const request = this.#request;
+    if (request === undefined) return;
+    request.recordArrival(messageCount, usableCount);
+    if (request.isFilled) {
+      this.#state = "confirmed";
+      this.#trust.restore();
       this.#stopTiming();
-    } else if (this.#request.arrived === this.#request.counted) this.#markDrained();
+    } else if (request.hasAllCounted) this.#markDrained(request);
+  }
+
+  /** A message has arrived in a drained queue, and may be the first of a backlog. */
+  #reconsiderDrain(nowMs: number): void {
+    const last = this.#lastGuess;
+    if (last === undefined || nowMs >= last.atMs + last.doubtMs) {
+      this.#state = "assumed";
+      this.#lastGuess = { atMs: nowMs, doubtMs: 0 };
+    } else if (nowMs >= this.#pace.nextAtMs) void this.#checkForBacklog();
   }
 
   async #checkForBacklog(): Promise<void> {
-    this.#nextCountAtMs = this.#env.clock.elapsed() + RECOUNT_MS;
+    this.#pace.postponeNext();
     const count = await this.#count().catch(() => 0);
     // One message may be the trickle's next.
     if (count <= 1) return;
-    this.isDrained = false;
-    this.isConfirmed = true;
+    this.#state = "confirmed";
     this.#env.wake();
   }
 
-  async #askBroker(): Promise<void> {
-    const { clock, deadlines } = this.#env;
-    const request = this.#request;
-    const askedAtMs = clock.elapsed();
-    const count = await this.#count().catch(() => undefined);
-    // One slow count, such as the first, says little about the next receive.
-    this.#roundTripMs = Math.min(
-      clock.elapsed() - askedAtMs,
-      2 * this.#roundTripMs + 1,
-      RECOUNT_MS,
-    );
-    if (count === 0) this.#trustsCount = true;
-    else this.#nextCountAtMs = clock.elapsed() + RECOUNT_MS;
-    if (request === undefined || request !== this.#request) return;
-    if (!this.#trustsCount) this.#cutShortAtMs = request.sinceMs;
-    if (count === 0 || !this.#trustsCount) return this.#markDrained();
+  #startTiming(messageCount: number): void {
+    const sinceMs = this.#env.clock.elapsed();
+    const request = new TimedRequest(this.#env.deadlines, sinceMs, messageCount);
+    request.at(this.#pace.lateAtMs(sinceMs), () => void this.#askBroker(request));
+    request.at(sinceMs + MAX_WAIT_MS, () => this.#giveUp(request));
+    this.#request = request;
+  }
+
+  async #askBroker(request: TimedRequest): Promise<void> {
+    const askedAtMs = this.#env.clock.elapsed();
+    const count = await this.#count().catch(() => "unknown" as const);
+    this.#pace.recordAnswer(askedAtMs);
+    if (count === 0) this.#trust.restore();
+    else this.#pace.postponeNext();
+    // The request may have ended during the count.
+    if (request !== this.#request) return;
+    if (!this.#trust.isTrusted) this.#trust.recordCutShort(request.sinceMs);
+    if (count === 0 || !this.#trust.isTrusted) return this.#markDrained(request);
     // If the broker cannot count, only `MAX_WAIT_MS` ends the wait.
-    if (count === undefined) return;
-    request.counted = request.arrived + count;
-    request.timers.push(deadlines.at(this.#nextCountAtMs, () => void this.#askBroker()));
+    if (count === "unknown") return;
+    request.recordCount(count);
+    request.at(this.#pace.nextAtMs, () => void this.#askBroker(request));
   }
 
-  #giveUp(): void {
-    const { sinceMs, counted, timers } = this.#request!;
-    if (!this.#isStarting || counted === undefined) {
-      if (counted !== undefined) this.#trustsCount = false;
-      return this.#markDrained();
+  #giveUp(request: TimedRequest): void {
+    if (request.isCounted && this.#state === "starting") {
+      return request.at(request.sinceMs + MAX_FIRST_WAIT_MS, () => this.#markDrained(request));
     }
-    timers.push(this.#env.deadlines.at(sinceMs + MAX_FIRST_WAIT_MS, () => this.#markDrained()));
+    if (request.isCounted) this.#trust.lose();
+    this.#markDrained(request);
   }
 
-  #markDrained(): void {
-    this.#isStarting = false;
-    this.wastedMs = this.#env.clock.elapsed() - this.#request!.sinceMs;
-    const doubtMs = Math.min(MAX_DOUBT_MS, this.wastedMs / MAX_WASTED_SHARE);
-    this.#doubtsUntilMs = this.#guessedAtMs + doubtMs;
-    this.isDrained = true;
-    this.isConfirmed = false;
+  #markDrained({ sinceMs }: TimedRequest): void {
+    this.#wastedMs = this.#env.clock.elapsed() - sinceMs;
+    if (this.#lastGuess) {
+      this.#lastGuess.doubtMs = Math.min(MAX_DOUBT_MS, this.#wastedMs / MAX_WASTED_SHARE);
+    }
+    this.#state = "drained";
     this.#stopTiming();
     this.#env.wake();
   }
 
   #stopTiming(): void {
-    for (const timer of this.#request?.timers ?? []) this.#env.deadlines.remove(timer);
+    this.#request?.end();
     this.#request = undefined;
+  }
+}
+
+/** A wait for messages. None of its timers fires after `end`. */
+class TimedRequest {
+  readonly sinceMs: number;
+  readonly #deadlines: Deadlines;
+  readonly #timers: Deadline[] = [];
+  /** The most messages that the worker has had room for. */
+  #wantedCount: number;
+  /** The arrivals that could take a slot. */
+  #usableCount = 0;
+  /** How many of the messages in the broker's last count have yet to come. */
+  #outstandingCount: number | undefined;
+
+  constructor(deadlines: Deadlines, sinceMs: number, wantedCount: number) {
+    this.#deadlines = deadlines;
+    this.sinceMs = sinceMs;
+    this.#wantedCount = wantedCount;
+  }
+
+  get isFilled(): boolean {
+    return this.#usableCount >= this.#wantedCount;
+  }
+
+  get isCounted(): boolean {
+    return this.#outstandingCount !== undefined;
+  }
+
+  /** True if exactly as many messages have come as the broker last counted. */
+  get hasAllCounted(): boolean {
+    return this.#outstandingCount === 0;
+  }
+
+  want(messageCount: number): void {
+    this.#wantedCount = Math.max(this.#wantedCount, messageCount);
+  }
+
+  recordCount(count: number): void {
+    this.#outstandingCount = count;
+  }
+
+  recordArrival(messageCount: number, usableCount: number): void {
+    this.#usableCount += usableCount;
+    if (this.#outstandingCount !== undefined) this.#outstandingCount -= messageCount;
+  }
+
+  at(atMs: number, run: () => void): void {
+    this.#timers.push(this.#deadlines.at(atMs, run));
+  }
+
+  end(): void {
+    for (const timer of this.#timers) this.#deadlines.remove(timer);
   }
 }

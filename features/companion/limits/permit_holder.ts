@@ -25,6 +25,7 @@ import type { TimerSwap, TimerVersion } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
 import { Cap, type Plan } from "./cap.ts";
 import { capIdOf, dueAtMsOf, encodeEntries, MAX_LEASE_MS } from "./cap_record.ts";
+import { IMMEDIATELY } from "./cap_schedule.ts";
 
 /** The limit of `CompanionStore.find`. */
 const MAX_CAPS_PER_SYNC = 500;
@@ -126,9 +127,9 @@ export class StoredPermits implements PermitHolder {
   take(key: CapKey): GiveBack | undefined {
     const cap = this.#capsByKey.get(key);
     if (cap === undefined || cap.idle(this.#nowMs) <= 0) return undefined;
-    cap.inUse++;
+    cap.take();
     return (isSpent) => {
-      cap.inUse--;
+      cap.giveBack();
       if (this.#isClosed || (cap.isWantedByOthers && isSpent())) cap.withdraw();
       this.#wakeFor(cap);
     };
@@ -181,7 +182,8 @@ export class StoredPermits implements PermitHolder {
   async #loop(): Promise<void> {
     while (!this.#isFinished) {
       const nowMs = this.#nowMs;
-      const dueCaps = [...this.#caps.values()].filter((cap) => cap.isDue(nowMs));
+      for (const cap of this.#caps.values()) cap.advance(nowMs);
+      const dueCaps = [...this.#caps.values()].filter(({ dueAtMs }) => dueAtMs <= nowMs);
       const mustSweep = this.#sweepAtMs <= nowMs && !this.#isClosed;
       if (nowMs < this.#retryAtMs || (dueCaps.length === 0 && !mustSweep)) {
         await this.#sleepUntilDue();
@@ -203,7 +205,7 @@ export class StoredPermits implements PermitHolder {
     if (this.#parts.host.closing.aborted && this.#error) return true;
     if (!this.#isClosed || this.#someCap(({ inUse }) => inUse > 0)) return false;
     // If the store is failing, other workers remove the entries.
-    return this.#error !== undefined || !this.#someCap((cap) => cap.dueAtMs === -Infinity);
+    return this.#error !== undefined || !this.#someCap((cap) => cap.dueAtMs === IMMEDIATELY);
   }
 
   async #sleepUntilDue(): Promise<void> {
@@ -263,13 +265,14 @@ export class StoredPermits implements PermitHolder {
       phaseMs: this.#phaseMs,
       leaseMs: this.#leaseMs,
     };
-    const writes: { readonly swap: TimerSwap; readonly plan: Plan }[] = [];
+    const writes: { readonly swap: TimerSwap; readonly cap: Cap; readonly plan: Plan }[] = [];
     const removals: TimerVersion[] = [];
     for (const [index, cap] of caps.entries()) {
       const record = records[index];
       const expected = record ? { id: cap.id, version: record.version, queue: names.limits } : null;
       const plan = cap.plan(record, context);
-      if (plan.entries === undefined) plan.confirm();
+      if (plan === undefined) continue;
+      if (plan.entries === undefined) cap.confirm(plan);
       // `remove` does not say whether it has applied, so the cap stays due and is read again.
       else if (plan.entries.length === 0) removals.push(expected!);
       else {
@@ -280,11 +283,11 @@ export class StoredPermits implements PermitHolder {
           dueAtMs: dueAtMsOf(plan.entries),
           data: encodeEntries(plan.entries),
         };
-        writes.push({ swap: { expected, timers: [timer] }, plan });
+        writes.push({ swap: { expected, timers: [timer] }, cap, plan });
       }
     }
     const applied = await this.#write(writes.map(({ swap }) => swap), removals);
-    for (const [index, { plan }] of writes.entries()) if (applied[index]) plan.confirm();
+    for (const [index, { cap, plan }] of writes.entries()) if (applied[index]) cap.confirm(plan);
     this.#error = undefined;
     this.#forgetFinished(caps);
   }

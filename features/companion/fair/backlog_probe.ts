@@ -1,5 +1,5 @@
 /**
- * Asks the broker how many messages are ready, so that a fair worker's `Intake` can decide whether
+ * Asks the broker how many messages are ready, so that a fair worker's `Sweeper` can decide whether
  * there is a backlog. A busy worker alone does not prove that there is one.
  *
  * @module

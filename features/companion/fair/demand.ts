@@ -33,7 +33,7 @@ export class Demand {
   wasFilled = false;
   readonly shares: Shares;
   /** The key of each delivery that is on its way to the worker, but not yet in its `deliveries`. */
-  readonly taken: Map<Delivery, Key> = new Map();
+  readonly #taken: Map<Delivery, Key> = new Map();
   readonly #clock: Clock;
   readonly #worker: CompanionWorker;
   readonly #durations: Durations | undefined;
@@ -116,7 +116,16 @@ export class Demand {
       count: this.pace * PACE_DECAY_MS + batch.length,
       atMs: this.#clock.elapsed(),
     };
-    for (const { delivery } of batch) this.taken.delete(delivery);
+    for (const { delivery } of batch) this.#taken.delete(delivery);
+  }
+
+  /** Counts a delivery against its key before the worker has it. */
+  recordTaken(delivery: Delivery, key: Key): void {
+    this.#taken.set(delivery, key);
+  }
+
+  forgetTaken(): void {
+    this.#taken.clear();
   }
 
   /** See {@linkcode Durations.quickestMsOf}. Returns 0 without the option `fair`. */
@@ -140,12 +149,12 @@ export class Demand {
     });
     if (!this.filtersReleases) return room;
     for (const { delivery, placement, state, wait } of this.#worker.deliveries()) {
-      this.taken.delete(delivery);
+      this.#taken.delete(delivery);
       // A retry that waits out its delay in the worker uses no slot, so it counts only under a cap.
       const isUncounted = state === "settling" || (wait?.takes === "delay" && !this.hasCap);
       if (!isUncounted) room.add(placement.key);
     }
-    for (const key of [...this.taken.values(), ...inTransit]) room.add(key);
+    for (const key of [...this.#taken.values(), ...inTransit]) room.add(key);
     return room;
   }
 }

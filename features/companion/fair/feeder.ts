@@ -102,13 +102,14 @@ export class Feeder {
 
   /**
    * An estimate of the released messages that the worker has yet to receive. Releases raise it and
-   * arrivals lower it. `Intake` also sets it, to pause or restart releases.
+   * arrivals lower it.
    */
   get ahead(): number {
     return this.#inTransitCount;
   }
 
-  set ahead(count: number) {
+  /** Replaces the estimate. `Sweeper` does so to pause or restart releases. */
+  assumeAhead(count: number): void {
     this.#inTransitCount = count;
     this.#picker.expectOnly(count);
   }
@@ -152,7 +153,7 @@ export class Feeder {
    * backlog on the broker cannot starve the line.
    */
   arrived(count: number): void {
-    this.ahead = Math.max(0, this.ahead - count);
+    this.assumeAhead(Math.max(0, this.ahead - count));
     this.#rivals.onArrival(count);
   }
 
@@ -167,7 +168,7 @@ export class Feeder {
     const waitedMs = Math.min(unservedMs, nowMs - this.#lastReleaseAtMs);
     const wereTakenByOthers = this.ahead > 0 && waitedMs >= this.patienceMs;
     if (wereTakenByOthers) {
-      this.ahead = 0;
+      this.assumeAhead(0);
       this.#rivals.onMiss();
       // Full keys must not delay the next claim now, or this worker's slots would stay idle
       // whenever the broker prefers another worker.
@@ -243,7 +244,7 @@ export class Feeder {
     else this.#setBackoff("none", 0);
     const messages = toRelease.map(({ message }) => message);
     this.#rememberReleased(messages);
-    this.ahead += messages.length;
+    this.assumeAhead(this.ahead + messages.length);
     if (this.#heedsRivals) this.#rivals.onSend(messages.length, host.clock.elapsed());
     // Make this client's handlers wait briefly until these entries are removed from the line. If a
     // handler crashed the process before that, the entries would be released again.

@@ -12,8 +12,13 @@ import { Deadlines } from "../../../internal/util/deadlines.ts";
 import { LeaseKeeper } from "../../../runtime/delivery/lease.ts";
 import type { Delivery, Subscription } from "../../../transports/kit/transport.ts";
 import type { KeyRoom } from "./key_room.ts";
-import type { IncomingMessage } from "./line.ts";
+import { MAX_BATCH_BYTES, MAX_BATCH_SIZE } from "./line.ts";
+import type { IncomingMessage } from "./line_entry.ts";
 import type { Rounds } from "./rounds.ts";
+
+/** A sweep stops receiving while the buffer holds this many messages or bytes. */
+export const MAX_HELD: number = 2 * MAX_BATCH_SIZE;
+const MAX_HELD_BYTES = 4 * MAX_BATCH_BYTES;
 
 /** A received message that is waiting in the buffer, or is being moved. */
 export interface HeldMessage extends IncomingMessage {
@@ -55,6 +60,10 @@ export class HeldBuffer {
       return leaseUntilMs;
     };
     this.#leaseExtender = (source.extend ? { extend } : {}) as Subscription;
+  }
+
+  get isFull(): boolean {
+    return this.size >= MAX_HELD || this.bytes >= MAX_HELD_BYTES;
   }
 
   get size(): number {

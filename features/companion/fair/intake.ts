@@ -5,7 +5,7 @@
  * `fair` therefore moves the backlog into the queue's _line_: a list in a shared database, ordered
  * round-robin by key. Messages go through a cycle:
  *
- * 1. A periodic _probe_ asks the broker whether it has a backlog.
+ * 1. In a periodic _probe_, the `Sweeper` asks the broker whether it has a backlog.
  * 2. If so, a _sweep_ receives that backlog into `HeldBuffer`, a buffer of unacknowledged messages. The
  *    worker's receives are served from this buffer first.
  * 3. The `Mover` _moves_ the messages that the worker does not need soon: it stores them in the
@@ -27,53 +27,21 @@ import { combineSignals, raceAbort, sleep } from "../../../internal/util/timeout
 import { outsideTrace } from "../../../internal/util/trace_context.ts";
 import type { CompanionWorker } from "../../../runtime/delivery/worker_link.ts";
 import type { Delivery, SettleEntry, Subscription } from "../../../transports/kit/transport.ts";
-import { BacklogProbe } from "./backlog_probe.ts";
-import { AHEAD_MS, Demand } from "./demand.ts";
+import { Demand } from "./demand.ts";
 import type { Durations } from "./durations.ts";
 import { Feeder } from "./feeder.ts";
 import { HeldBuffer, type HeldMessage } from "./held.ts";
-import { type Line, type LineParts, MAX_BATCH_BYTES, MAX_BATCH_SIZE } from "./line.ts";
+import type { Line, LineParts } from "./line.ts";
 import type { Lines } from "./lines.ts";
 import { Mover } from "./mover.ts";
+import { PrefetchLimit } from "./prefetch_limit.ts";
+import { ARRIVAL_TIMEOUT_MS, Sweeper } from "./sweeper.ts";
 
 /** The longest interval of the periodic work in `#tickWhileNeeded`. */
 const TICK_MS = 100;
 
-/** The minimum time between two probes for a backlog. */
-const PROBE_INTERVAL_MS = 500;
-
-/** The broker counts as empty when a receive has returned nothing for this long. */
-const EMPTY_AFTER_MS = 100;
-
-/**
- * The time limit of a sweep, during which this worker releases nothing. If other workers take most
- * of the probed backlog, the sweep would otherwise go on collecting new traffic.
- */
-const MAX_SWEEP_MS = 2_000;
-
-/** A _blind_ sweep, whose backlog the broker cannot count, starts no batch after this time. */
-const BLIND_SWEEP_MS = 1_000;
-
-/** The size of the first batch of a blind sweep. */
-const INITIAL_BLIND_BATCH = 8;
-
-/** A sweep's receive waits this many broker round trips for a higher prefetch limit to apply. */
-const RESIZE_ROUND_TRIPS = 4;
-
-/**
- * If a sweep's receive returns nothing, releases were paused needlessly. The next probe then waits
- * for this multiple of the wasted time.
- */
-const PROBE_BACKOFF_FACTOR = 4;
-
-/** The time to allow for the broker to deliver a message that was just released. */
-const ARRIVAL_TIMEOUT_MS = 1_000;
 /** The number of empty receives after which `#drainLine` gives up. */
 const MAX_DRAIN_RECEIVES = 10;
-
-/** A sweep stops receiving while the buffer holds this many messages or bytes. */
-const MAX_HELD = 2 * MAX_BATCH_SIZE;
-const MAX_HELD_BYTES = 4 * MAX_BATCH_BYTES;
 
 export interface IntakeSetup {
   readonly worker: CompanionWorker;
@@ -95,7 +63,8 @@ export class Intake {
   readonly #feeder: Feeder;
   readonly #held: HeldBuffer;
   readonly #mover: Mover;
-  readonly #probe: BacklogProbe;
+  readonly #prefetch: PrefetchLimit;
+  readonly #sweeper: Sweeper;
   readonly #closed: AbortController = new AbortController();
   #pendingReceives = 0;
   /**
@@ -104,18 +73,7 @@ export class Intake {
    * adds all that were released before it began, because other workers have taken them.
    */
   #drainedCount = 0;
-  /** The prefetch limit that the worker has asked for. */
-  #workerPrefetch: number;
-  /** The amount by which that limit is raised to allow for buffered messages. */
-  #extraPrefetch = 0;
-  /** The size of the largest recent body. It decays by 1 % with each smaller message. */
-  #peakBodyBytes = 1;
   #isTicking = false;
-  #nextProbeAtMs: number;
-  #probing: Promise<void> | undefined;
-  /** The backlog for a sweep that has yet to start: 0 for none, `Infinity` for an unknown size. */
-  #pendingSweepSize = 0;
-  #sweeping: Promise<void> | undefined;
   /** Resolved by the next `#advance`. Receives and sweeps wait on it for the buffer to change. */
   #advanceWaiter: PromiseWithResolvers<void> | undefined;
 
@@ -125,7 +83,6 @@ export class Intake {
     this.#services = services;
     this.#setup = setup;
     this.#source = source;
-    this.#workerPrefetch = prefetch;
     this.#isFair = worker.options.flow.byKey?.fair === true;
     const isLineInUse = (): boolean => line.isActive || this.#mover.isMoving;
     const demand = new Demand(host.clock, worker, setup.durations, isLineInUse);
@@ -144,8 +101,15 @@ export class Intake {
       joined: (messages) => feeder.joined(messages.map(({ key }) => key)),
       moved: () => this.#advance(),
     });
-    this.#probe = new BacklogProbe(host, line.queue);
-    this.#nextProbeAtMs = host.clock.elapsed() + TICK_MS;
+    this.#prefetch = new PrefetchLimit(source, worker, held, prefetch);
+    const parts = { host, source, line, held, demand, feeder, receiving };
+    this.#sweeper = new Sweeper({ ...parts, mover: this.#mover, prefetch: this.#prefetch }, {
+      mayHold: () => this.#mayHold,
+      freeReceives: () => source.maxConcurrentReceives - this.#pendingReceives,
+      receiveIntoBuffer: (max, waitMs) => this.#receiveIntoBuffer(max, waitMs),
+      advance: () => this.#advance(),
+      nextAdvance: () => this.#nextAdvance(),
+    }, host.clock.elapsed() + TICK_MS);
     receiving.addEventListener("abort", () => this.#advance(), { once: true });
   }
 
@@ -200,8 +164,7 @@ export class Intake {
   }
 
   resize(prefetch: number): void {
-    this.#workerPrefetch = prefetch;
-    this.#source.resize!(prefetch + this.#extraPrefetch);
+    this.#prefetch.resize(prefetch);
   }
 
   /** Forgets a delivery that the broker has taken back. Returns false if it is not buffered. */
@@ -214,7 +177,7 @@ export class Intake {
    * sweep, and lets the mover store or requeue the buffered messages if it can. It never rejects.
    */
   async flushHeld(): Promise<void> {
-    await this.#sweeping;
+    await this.#sweeper.running;
     this.#advance();
     await this.#mover.idle();
   }
@@ -237,13 +200,14 @@ export class Intake {
     const held = this.#held;
     const demand = this.#demand;
     const deadlineMs = clock.elapsed() + Math.max(waitMs, ARRIVAL_TIMEOUT_MS);
-    this.#startPendingSweep();
+    this.#sweeper.startIfPending();
     for (;;) {
       const taken = held.size > 0 && !this.#setup.receiving.aborted ? this.#takeHeld(max) : [];
       if (taken.length > 0 || this.#setup.receiving.aborted) return taken;
       // Wait for a running sweep, which fills the buffer. If the buffer has only messages of
       // restricted keys, keep receiving until it is full, because other keys could use idle slots.
-      const mayReceive = !this.#sweeping && (!demand.filtersDeliveries || !this.#isBufferFull);
+      const mayReceive = !this.#sweeper.isSweeping &&
+        (!demand.filtersDeliveries || !this.#held.isFull);
       if (mayReceive) break;
       if (clock.elapsed() >= deadlineMs && !this.#setup.worker.options.untilEmpty) return [];
       await this.#nextAdvance();
@@ -266,7 +230,7 @@ export class Intake {
     const taken = this.#held.take(max, room);
     // Count these against their keys now, because a concurrent receive cannot see them in the
     // worker yet.
-    for (const { delivery, key } of room ? taken : []) demand.taken.set(delivery, key);
+    for (const { delivery, key } of room ? taken : []) demand.recordTaken(delivery, key);
     return taken.map(({ delivery }) => delivery);
   }
 
@@ -281,10 +245,8 @@ export class Intake {
         : Math.min(this.#drainedCount + deliveries.length, this.#feeder.releasedCount);
       if (!this.#restrictsKeys) this.#feeder.arrived(deliveries.length);
       if (this.#isFair) {
-        this.#mover.requeuedCount = Math.max(0, this.#mover.requeuedCount - deliveries.length);
-        for (const { body } of deliveries) {
-          this.#peakBodyBytes = Math.max(body.length, this.#peakBodyBytes * 0.99);
-        }
+        this.#mover.recordArrivals(deliveries.length);
+        this.#sweeper.recordSizes(deliveries);
       }
       return deliveries;
     } finally {
@@ -318,11 +280,7 @@ export class Intake {
    */
   get #expectsMessages(): boolean {
     return this.#feeder.releasedCount > this.#drainedCount || this.#feeder.isReleasing ||
-      this.#sweeping !== undefined || this.#held.size > 0;
-  }
-
-  get #isBufferFull(): boolean {
-    return this.#held.size >= MAX_HELD || this.#held.bytes >= MAX_HELD_BYTES;
+      this.#sweeper.isSweeping || this.#held.size > 0;
   }
 
   /** Starts the periodic work, and lets the feeder release as many messages as the worker needs. */
@@ -333,7 +291,9 @@ export class Intake {
     }
     if (!this.#isTicking) void outsideTrace(() => this.#tickWhileNeeded());
     // During a sweep, a released message would only queue up behind the backlog.
-    if (!this.#sweeping) this.#feeder.feed(this.#restrictsKeys ? 0 : this.#held.waiting.length);
+    if (!this.#sweeper.isSweeping) {
+      this.#feeder.feed(this.#restrictsKeys ? 0 : this.#held.waiting.length);
+    }
   }
 
   /**
@@ -348,11 +308,11 @@ export class Intake {
       await sleep(this.#services.host.clock, Math.min(TICK_MS, this.#feeder.patienceMs), signal);
       if (signal.aborted) return detachSignal();
       this.#feeder.upkeep.tick();
-      // `demand.taken` tracks messages on their way to the worker. Any that remain now are stale.
-      this.#demand.taken.clear();
+      // Any message that still counts as on its way to the worker is stale by now.
+      this.#demand.forgetTaken();
       // A receive may be a long poll, and other workers may fill the line meanwhile.
       if (this.#isFair && this.#demand.wanted > 0) void this.#setup.lines.pollIfDue(line);
-      if (this.#isFair) this.#probeIfDue();
+      if (this.#isFair) this.#sweeper.probeIfDue();
       this.#advance();
     }
     this.#isTicking = false;
@@ -364,7 +324,7 @@ export class Intake {
     this.#mover.move();
     this.#setup.worker.setMovesBusyKeys(this.#restrictsKeys && this.#mover.mayMove);
     this.#releaseIfNeeded();
-    this.#adjustPrefetch();
+    this.#prefetch.adjust(this.#sweeper.isSweeping);
     this.#advanceWaiter?.resolve();
     this.#advanceWaiter = undefined;
   }
@@ -374,150 +334,12 @@ export class Intake {
     return this.#advanceWaiter.promise;
   }
 
-  /**
-   * Raises the prefetch limit while messages are swept or held. They are not acknowledged yet, so a
-   * broker such as RabbitMQ would otherwise stop delivering.
-   */
-  #adjustPrefetch(): void {
-    let extraPrefetch = 0;
-    if (this.#sweeping) extraPrefetch = MAX_HELD;
-    else if (this.#held.size > 0) extraPrefetch = Math.max(this.#extraPrefetch, MAX_BATCH_SIZE);
-    if (extraPrefetch === this.#extraPrefetch || this.#source.resize === undefined) return;
-    this.#extraPrefetch = extraPrefetch;
-    this.resize(this.#workerPrefetch);
-  }
-
-  #probeIfDue(): void {
-    const nowMs = this.#services.host.clock.elapsed();
-    if (this.#probing || this.#sweeping || nowMs < this.#nextProbeAtMs) return;
-    this.#pendingSweepSize = 0;
-    const isBrokerEmpty = this.#demand.unservedMs >= EMPTY_AFTER_MS && !this.#isPrefetchFull;
-    if (isBrokerEmpty) {
-      this.#mover.requeuedCount = 0;
-      return;
-    }
-    if (!this.#maySweep) return;
-    this.#nextProbeAtMs = nowMs + PROBE_INTERVAL_MS;
-    this.#probing = this.#probeNow().then(() => this.#probing = undefined);
-  }
-
-  /** True at the prefetch limit, where the broker delivers nothing even if it has a backlog. */
-  get #isPrefetchFull(): boolean {
-    if (this.#source.resize === undefined) return false;
-    const unsettled = [...this.#setup.worker.deliveries()].length + this.#held.size;
-    return unsettled >= this.#workerPrefetch + this.#extraPrefetch;
-  }
-
-  get #maySweep(): boolean {
-    const mover = this.#mover;
-    // `requeuedCount` counts messages that the mover has requeued because it could not store them. A
-    // sweep would only fetch them again.
-    return this.#mayHold && mover.mayMove && mover.requeuedCount === 0 && !this.#isBufferFull;
-  }
-
-  /** Checks the broker for a backlog, and starts a sweep if it has one. */
-  async #probeNow(): Promise<void> {
-    const { line, receiving } = this.#setup;
-    const demand = this.#demand;
-    const readyCount = await this.#probe.ready(receiving);
-    // Workers keep up to `AHEAD_MS` of work ready on the broker on purpose (`pace` is messages per
-    // millisecond), so only more than twice that is a backlog. If the broker cannot count, assume a
-    // backlog when the worker is saturated.
-    const expectedReady = AHEAD_MS * Math.max(demand.pace, line.isActive ? line.totals.pace : 0);
-    const hasBacklog = readyCount === undefined
-      ? (demand.wasFilled && demand.wanted === 0) || this.#isPrefetchFull
-      : readyCount > Math.max(1, 2 * expectedReady);
-    if (!hasBacklog) {
-      // More is ready than expected, so newly published messages are using some of the workers'
-      // capacity. Overstate the feeder's lead, to pause releases for less than a probe interval.
-      if (line.isActive && readyCount! > expectedReady) {
-        this.#feeder.ahead = Math.ceil(1.5 * demand.ahead);
-      }
-      return;
-    }
-    if (!this.#maySweep || !await this.#mover.hasRoom()) return;
-    this.#pendingSweepSize = readyCount ?? Infinity;
-    this.#startPendingSweep();
-  }
-
-  /**
-   * Starts the sweep that a probe has asked for. If the transport allows no further concurrent
-   * receive, the worker's next receive tries again.
-   */
-  #startPendingSweep(): void {
-    if (
-      this.#pendingSweepSize === 0 || this.#pendingReceives >= this.#source.maxConcurrentReceives
-    ) {
-      return;
-    }
-    const backlog = this.#pendingSweepSize;
-    this.#pendingSweepSize = 0;
-    const deadlineMs = this.#services.host.clock.elapsed() + MAX_SWEEP_MS;
-    const sweep = (): Promise<unknown> =>
-      backlog === Infinity ? this.#sweepBlindly(deadlineMs) : this.#sweep(backlog, deadlineMs);
-    // Ignore a failure of the broker here, because the worker's own receive reports it.
-    this.#sweeping = Promise.resolve().then(sweep).catch(() => {}).then(() => {
-      this.#sweeping = undefined;
-      this.#feeder.ahead = 0;
-      this.#advance();
-    });
-    this.#adjustPrefetch();
-  }
-
-  /**
-   * Sweeps a backlog of unknown size, in batches that double while the broker fills them. It starts
-   * small, because a push-based broker keeps sending up to the requested number, and counts a
-   * delivery attempt for each message that is then requeued.
-   */
-  async #sweepBlindly(deadlineMs: number): Promise<void> {
-    const { clock } = this.#services.host;
-    const lastBatchAtMs = clock.elapsed() + BLIND_SWEEP_MS;
-    for (let batchSize = INITIAL_BLIND_BATCH; clock.elapsed() < lastBatchAtMs; batchSize *= 2) {
-      if (!await this.#sweep(Math.min(batchSize, MAX_BATCH_SIZE), deadlineMs)) return;
-    }
-  }
-
-  /** Receives `remaining` messages while the mover stores them. Returns true if all arrived. */
-  async #sweep(remaining: number, deadlineMs: number): Promise<boolean> {
-    const { clock } = this.#services.host;
-    while (remaining > 0 && this.#mayHold && this.#mover.mayMove && clock.elapsed() < deadlineMs) {
-      if (this.#isBufferFull) {
-        if (!this.#mover.isMoving) break;
-        await this.#nextAdvance();
-        continue;
-      }
-      const maxByBytes = Math.ceil(MAX_BATCH_BYTES / this.#peakBodyBytes);
-      const startedAtMs = clock.elapsed();
-      const count = await this.#receiveIntoBuffer(
-        Math.min(remaining, maxByBytes, MAX_BATCH_SIZE, MAX_HELD - this.#held.size),
-      );
-      if (count === 0) {
-        const backoffMs = PROBE_BACKOFF_FACTOR *
-          Math.min(clock.elapsed() - startedAtMs, ARRIVAL_TIMEOUT_MS);
-        this.#nextProbeAtMs = Math.max(this.#nextProbeAtMs, clock.elapsed() + backoffMs);
-        break;
-      }
-      remaining -= count;
-    }
-    return remaining <= 0;
-  }
-
-  /** Receives up to `max` messages, in concurrent receives if needed. Returns how many arrived. */
-  async #receiveIntoBuffer(max: number): Promise<number> {
-    const { maxConcurrentReceives, receiveBatchSize: size = max } = this.#source;
-    const calls = Math.min(Math.ceil(max / size), maxConcurrentReceives - this.#pendingReceives);
-    const resizeMs = Math.ceil(RESIZE_ROUND_TRIPS * this.#probe.roundTripMs);
-    const waitMs = Math.max(EMPTY_AFTER_MS, Math.min(resizeMs, ARRIVAL_TIMEOUT_MS));
-    const results = await Promise.allSettled(Array.from({ length: calls }, async (_, i) => {
-      const deliveries = await this.#receiveFromBroker(Math.min(size, max - i * size), waitMs);
-      this.#addToBuffer(deliveries);
-      this.#advance();
-      return deliveries.length;
-    }));
-    return results.reduce(
-      (total, result) => total + (result.status === "fulfilled" ? result.value : 0),
-      0,
-    );
+  /** Makes one receive of a sweep. Returns how many messages arrived. */
+  async #receiveIntoBuffer(max: number, waitMs: number): Promise<number> {
+    const deliveries = await this.#receiveFromBroker(max, waitMs);
+    this.#addToBuffer(deliveries);
+    this.#advance();
+    return deliveries.length;
   }
 
   #addToBuffer(deliveries: readonly Delivery[]): void {

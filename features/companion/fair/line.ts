@@ -3,36 +3,33 @@
  * that keys (such as tenants) take turns. `Mover` _moves_ messages from the broker into the line,
  * and `Feeder` _releases_ them to the broker again.
  *
- * An entry is stored as a timer (a delayed message) under a separate queue name. The store sorts
- * timers by `dueAtMs`, so the line uses that field for the entry's position:
- *
- * - Below `FIRST_SHELF`, it is a _round_. Each message of a key gets the next round (see `Rounds`), so
- *   reading the store in order yields the keys round-robin. The lowest round is the _head_.
- * - From there on, it is the _shelf_ of a key that was at its cap (see `shelves.ts`).
- * - Above `CLAIMED_OFFSET`, a worker has claimed the entry. The worker then removes the entry or puts it
- *   back. If the worker dies, `recover` puts the entry back after its lease has expired.
+ * An entry waits in a _round_ or on a _shelf_, or is _claimed_ by a worker: see `line_position.ts`.
+ * The worker then removes the entry or puts it back. If the worker dies, `recover` puts the entry
+ * back after its lease has expired.
  *
  * @module
  */
 
 import { asError } from "../../../core/thrown.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
-import type { Delivery } from "../../../transports/kit/transport.ts";
 import type { Names } from "../store/names.ts";
 import type { Releaser } from "../timers/releaser.ts";
 import type { CompanionStore, StoredTimer } from "../store/store.ts";
 import { isUncertain, type StoreCalls } from "../store/store_calls.ts";
-import { copyOfDelivery } from "../timers/timer.ts";
 import type { TimerWriter } from "../timers/timer_writer.ts";
+import { createEntries, hasNewId, type IncomingMessage } from "./line_entry.ts";
+import {
+  type Area,
+  areaOf,
+  CLAIMED_OFFSET,
+  claimedUntil,
+  hasLeaseExpired,
+  LAST_ROUND,
+  LAST_SHELF,
+} from "./line_position.ts";
 import { Rounds } from "./rounds.ts";
-import { FIRST_SHELF, isOrderedId, orderedIdOf } from "./shelf_format.ts";
+import { FIRST_SHELF } from "./shelf_format.ts";
 import { MAX_LINE_BYTES, MAX_LINE_MESSAGES, Totals } from "./totals.ts";
-
-/**
- * Every round and shelf is below this number. A claimed entry's `dueAtMs` is this number plus the expiry of
- * its lease, in Unix milliseconds.
- */
-export const CLAIMED_OFFSET = 1e13;
 
 /** The maximum messages and bytes of one move or release. A crash can duplicate a whole batch. */
 export const MAX_BATCH_SIZE = 250;
@@ -52,18 +49,6 @@ export interface LineParts {
   readonly releaser: Pick<Releaser, "withdraw" | "stored" | "unremoved" | "refusals">;
 }
 
-/** A message that is about to be stored in the line. */
-export interface IncomingMessage {
-  readonly delivery: Delivery;
-  readonly key: string | undefined;
-  /** True if the message has already waited in the line. */
-  readonly goesToFront: boolean;
-  /** True if the key has a cap, so that the entry may have to keep its order on a shelf. */
-  readonly isCapped?: boolean;
-  /** Set by `add` if another timer has this message's id, so that the next `add` uses a new id. */
-  isIdTaken?: true;
-}
-
 /** An entry, and the round or shelf that it goes to. */
 export type Placement = readonly [entry: StoredTimer, dueAtMs: number];
 
@@ -81,15 +66,10 @@ export class Line {
   readonly name: string;
   readonly rounds: Rounds = new Rounds();
   readonly totals: Totals;
-  /** True while the line may have entries, including claimed entries. */
-  isActive = false;
-  /** True while the line may have unclaimed entries. */
-  hasWaiting = false;
-  /** True if the line was last seen with entries on shelves, but none in its rounds. */
-  hasOnlyShelved = false;
-  /** True if the line was last seen with only claimed entries, and a lease had expired. */
-  hasExpiredClaim = false;
   readonly #parts: LineParts;
+  /** Where the line's first entry is believed to be. */
+  #front: Area | "empty" = "empty";
+  #hasExpiredClaim = false;
   /** Entries that must not be released again, but that the store has not removed yet. */
   #pendingRemovals: readonly StoredTimer[] = [];
   /** The `dueAtMs` of the entries left stranded by the last claim whose reply was lost. */
@@ -103,9 +83,34 @@ export class Line {
     this.totals = new Totals(parts.calls, parts.host.clock, this.name);
   }
 
+  /** True while the line may have entries, including claimed entries. */
+  get isActive(): boolean {
+    return this.#front !== "empty";
+  }
+
+  /** True while the line may have unclaimed entries. */
+  get hasWaiting(): boolean {
+    return this.hasRounds || this.hasOnlyShelved;
+  }
+
   /** True while the rounds may have entries for a claim. */
   get hasRounds(): boolean {
-    return this.hasWaiting && !this.hasOnlyShelved;
+    return this.#front === "rounds";
+  }
+
+  /** True if the line was last seen with entries on shelves, but none in its rounds. */
+  get hasOnlyShelved(): boolean {
+    return this.#front === "shelves";
+  }
+
+  /** True if the line was last seen with only claimed entries, and a lease had expired. */
+  get hasExpiredClaim(): boolean {
+    return this.#hasExpiredClaim;
+  }
+
+  /** Assumes that the line has unclaimed entries, until the next `observe`. */
+  assumeWaiting(): void {
+    if (!this.hasWaiting) this.#front = "rounds";
   }
 
   /** Refreshes the head and the size. If the line is full, warns once and returns false. */
@@ -137,22 +142,19 @@ export class Line {
 
   /** Updates the state from the line's lowest `dueAtMs`. Undefined means that it is empty. */
   observe(lowestDueAt: number | undefined): void {
-    this.isActive = lowestDueAt !== undefined;
-    this.hasWaiting = lowestDueAt !== undefined && lowestDueAt < CLAIMED_OFFSET;
-    const expiredUpTo = CLAIMED_OFFSET + this.#parts.host.clock.now();
-    this.hasExpiredClaim = !this.hasWaiting && (lowestDueAt ?? Infinity) <= expiredUpTo;
-    this.hasOnlyShelved = this.hasWaiting && lowestDueAt! >= FIRST_SHELF;
+    const unixMs = this.#parts.host.clock.now();
+    this.#front = lowestDueAt === undefined ? "empty" : areaOf(lowestDueAt);
+    this.#hasExpiredClaim = this.#front === "claims" && hasLeaseExpired(lowestDueAt!, unixMs);
     this.rounds.observe(this.hasRounds ? lowestDueAt : undefined, this.isActive);
     this.#hasWarnedFull &&= this.isActive;
   }
 
   /** Stores messages in one atomic write. Call `hasRoom` before it, and `confirm` after it. */
   async add(messages: readonly IncomingMessage[]): Promise<AddResult> {
-    const cancelableIds = new Set<string>();
-    const entries = messages.map((message) => this.#createEntry(message, cancelableIds));
+    const { entries, hasKeptIds } = createEntries(messages, this, this.#parts);
     let isStored: readonly boolean[];
     try {
-      isStored = await this.#write(entries, cancelableIds.size > 0);
+      isStored = await this.#write(entries, hasKeptIds);
     } catch (error) {
       for (const message of messages) this.#giveBackRound(message);
       if (isUncertain(asError(error))) return { entries, isUncertain: true };
@@ -201,8 +203,7 @@ export class Line {
       if (isInStore(entry, index)) return calls.waitsForReplicas ? undefined : entry;
       // A missing entry under a cancelable message's id proves nothing, because its swap may have
       // failed while the others succeeded.
-      const hasNewId = entry.id === entry.version || isOrderedId(entry.id);
-      return wasWritten && hasNewId ? entry : undefined;
+      return wasWritten && hasNewId(entry) ? entry : undefined;
     });
     // The write may still reach the store, so schedule the removal of its entries.
     if (!wasWritten) this.withdraw(entries);
@@ -213,10 +214,7 @@ export class Line {
   /** Adds entries to the line's size, once they are known to replace their original messages. */
   confirm(entries: readonly StoredTimer[]): void {
     this.totals.added(entries);
-    if (entries.length > 0) {
-      this.hasWaiting = true;
-      this.isActive = true;
-    }
+    if (entries.length > 0) this.assumeWaiting();
   }
 
   /** Claims up to `max` entries from the head of the line, and from the shelves only on request. */
@@ -224,10 +222,10 @@ export class Line {
     const { calls, host } = this.#parts;
     // Retry the pending removals first, so that this claim cannot return those entries.
     await this.remove([]);
-    const untilMs = CLAIMED_OFFSET + Math.floor(host.clock.now()) + LEASE_MS;
+    const untilMs = claimedUntil(Math.floor(host.clock.now()) + LEASE_MS);
     const claim = {
       queues: [this.name],
-      nowMs: (withShelves ? CLAIMED_OFFSET : FIRST_SHELF) - 1,
+      nowMs: withShelves ? LAST_SHELF : LAST_ROUND,
       untilMs,
       max,
       maxBytes: MAX_BATCH_BYTES,
@@ -306,8 +304,9 @@ export class Line {
     size: { readonly max: number; readonly maxBytes: number },
   ): Promise<StoredTimer[]> {
     const entries = await this.#list({ ...size, after: { dueAtMs: from, id: "" } });
-    const shelved = entries.filter(({ dueAtMs }) => dueAtMs < CLAIMED_OFFSET);
-    if (from === FIRST_SHELF && shelved.length === 0) this.hasOnlyShelved = false;
+    const shelved = entries.filter(({ dueAtMs }) => areaOf(dueAtMs) !== "claims");
+    const areShelvesEmpty = from === FIRST_SHELF && shelved.length === 0;
+    if (areShelvesEmpty && this.hasOnlyShelved) this.#front = "rounds";
     return shelved;
   }
 
@@ -324,8 +323,7 @@ export class Line {
       return { expected, timers: [{ ...expected, version, dueAtMs }] };
     });
     await calls.call("postpone timers", (store, signal) => store.swap(swaps, signal, true));
-    this.hasWaiting = true;
-    this.isActive = true;
+    this.assumeWaiting();
   }
 
   /**
@@ -342,10 +340,10 @@ export class Line {
       maxBytes: MAX_BATCH_BYTES,
       after: { dueAtMs: CLAIMED_OFFSET, id: "" },
     };
-    const expiredUpTo = CLAIMED_OFFSET + this.#parts.host.clock.now();
+    const unixMs = this.#parts.host.clock.now();
     const claimed = await this.#list(range);
     const abandonedEntries = claimed.filter(({ dueAtMs }) =>
-      dueAtMs <= expiredUpTo || dueAtMs === this.#lostClaimDueAtMs
+      hasLeaseExpired(dueAtMs, unixMs) || dueAtMs === this.#lostClaimDueAtMs
     );
     // Give each entry its own round, because a new key has to wait for the whole round at the head.
     const firstRound = this.rounds.head - abandonedEntries.length;
@@ -362,34 +360,5 @@ export class Line {
     const swaps = entries.map((expected, index) => ({ expected, timers: [timers[index]!] }));
     await calls.call("store a timer", (store, signal) => store.swap(swaps, signal, true));
     releaser.stored(timers[0]!);
-  }
-
-  /**
-   * Builds a message's entry and assigns its round. A cancelable message keeps its timer id where
-   * possible, so that `cancel` finds it. `keptIds` collects the ids that this write has kept. The
-   * `due_at` in the entry's data is the time of the move.
-   */
-  #createEntry(
-    { delivery, key, goesToFront, isCapped, isIdTaken }: IncomingMessage,
-    keptIds: Set<string>,
-  ): StoredTimer {
-    const { host: { clock, transport }, names, writer } = this.#parts;
-    const message = copyOfDelivery(delivery, this.queue, transport.forCompanion);
-    const timer = writer.timerOf(this.queue, message, clock.now(), { isCopy: true });
-    // Only a cancelable message's timer has an id that differs from its version. It cannot keep
-    // that id if a topic or address feeds several queues, because a cancel would reach only one
-    // queue's copy.
-    const keepsId = timer.id !== timer.version && !isIdTaken && !keptIds.has(timer.id) &&
-      names.servedBy(this.queue).length === 1;
-    if (keepsId) keptIds.add(timer.id);
-    const place = { nowMs: clock.now(), hasWaited: goesToFront, uniqueId: timer.version };
-    // An ordered id is too long to be the version too.
-    const newId = isCapped && !keepsId ? orderedIdOf(delivery.body, place) : timer.version;
-    return {
-      ...timer,
-      id: keepsId ? timer.id : newId,
-      queue: this.name,
-      dueAtMs: goesToFront ? this.rounds.head - 1 : this.rounds.reserveRound(key),
-    };
   }
 }

@@ -17,7 +17,8 @@ import type { Peeked } from "../../../transports/kit/transport.ts";
 import type { StoredTimer } from "../store/store.ts";
 import { decodeTimer } from "../timers/timer.ts";
 import { PAGE_BYTES, type TimerSource } from "../timers/waiting_timers.ts";
-import { CLAIMED_OFFSET, MAX_BATCH_SIZE } from "./line.ts";
+import { MAX_BATCH_SIZE } from "./line.ts";
+import { hasLeaseExpired } from "./line_position.ts";
 import { FIRST_SHELF } from "./shelf_format.ts";
 
 /** A message that waits in a line. */
@@ -121,6 +122,6 @@ function toEntry(record: StoredTimer, nowMs: number): Entry {
     },
     record,
     movedAtMs: timer?.dueAtMs,
-    isLeaving: record.dueAtMs > CLAIMED_OFFSET + nowMs,
+    isLeaving: !hasLeaseExpired(record.dueAtMs, nowMs),
   };
 }

@@ -85,8 +85,7 @@ export class Lines {
    * polls stayed in step with the receives, the broker would choose that worker every time.
    */
   #activate(watched: WatchedLine): void {
-    watched.line.hasWaiting = true;
-    watched.line.isActive = true;
+    watched.line.assumeWaiting();
     this.#activations++;
     watched.polledAtMs -= (this.#activations * GOLDEN_RATIO_FRACTION % 1) * FAIR_POLL_INTERVAL_MS;
   }

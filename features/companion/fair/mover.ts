@@ -46,10 +46,10 @@ export interface MoverSetup {
 
 /** Moves messages for one subscription, with at most one move in progress. */
 export class Mover {
-  /** The number of messages that were requeued. `Intake` lowers it for each later arrival. */
-  requeuedCount = 0;
   readonly #parts: LineParts;
   readonly #setup: MoverSetup;
+  /** The number of messages that were requeued, less one for each later arrival. */
+  #requeuedCount = 0;
   #moving: Promise<void> | undefined;
   #backoffUntilMs = -Infinity;
   /** True from a failed move until the store's replicas have confirmed an empty write. */
@@ -68,6 +68,20 @@ export class Mover {
 
   get isMoving(): boolean {
     return this.#moving !== undefined;
+  }
+
+  /** True while messages that were requeued may still be on the broker. */
+  get hasRequeued(): boolean {
+    return this.#requeuedCount > 0;
+  }
+
+  recordArrivals(count: number): void {
+    this.#requeuedCount = Math.max(0, this.#requeuedCount - count);
+  }
+
+  /** Called when the broker is empty. */
+  forgetRequeued(): void {
+    this.#requeuedCount = 0;
   }
 
   /** Returns false, and starts a backoff, if the line is full or the store fails. */
@@ -191,7 +205,7 @@ export class Mover {
     const cutoffMs = mayHold() ? clock.elapsed() - holdMs : isRequeueFree ? Infinity : -Infinity;
     const stuck = held.waiting.filter((message) => message.sinceMs <= cutoffMs);
     if (stuck.length === 0) return;
-    this.requeuedCount += stuck.length;
+    this.#requeuedCount += stuck.length;
     stuck.sort((a, b) => a.sinceMs - b.sinceMs);
     void this.#settle(stuck, { kind: "return", unstarted: true });
   }

@@ -10,7 +10,7 @@
  */
 
 import { orUndefined } from "../../../core/thrown.ts";
-import type { CompanionStore, StoredTimer } from "../store/store.ts";
+import type { CompanionStore, CounterChange, StoredTimer } from "../store/store.ts";
 import { decodeTimer, type Timer } from "./timer.ts";
 import {
   counterLowering,
@@ -33,6 +33,12 @@ export interface ReleasePlan {
   readonly outdated: ClaimedTimer[];
 }
 
+/** A change to the counter of a claimed timer. */
+interface CounterStep {
+  readonly entry: ClaimedTimer;
+  readonly change: CounterChange;
+}
+
 /**
  * Raises the counters of the claimed corrections, and judges the retries and next runs. Call it
  * after the claim and before the send. It makes no store call unless a timer is cancelable.
@@ -53,7 +59,10 @@ export async function beginRelease(
     ? []
     : await store.find(displaced.map(mainIdOf), signal).catch(() => []);
   const waiting = new Map(displaced.map((entry, index) => [entry, decodeIfAny(holders[index])]));
-  const counters = await raiseAndReadCounters(store, corrections, judged, nowMs, signal);
+  const steps = counterStepsOf(corrections, judged);
+  const values = await store.change(steps.map(({ change }) => change), nowMs, signal);
+  // A raise has several steps, and the map keeps the value of the last.
+  const counters = new Map(steps.map(({ entry }, index) => [entry, values[index]!]));
   const outdated = judged.filter((entry) =>
     isOutdated(entry.timer.messageVersion!, waiting.get(entry), counters.get(entry)!)
   );
@@ -67,29 +76,17 @@ export async function beginRelease(
   return { toSend: claimed.filter((entry) => !withheld.has(entry)), outdated };
 }
 
-/**
- * Raises the counter of each of `toRaise`, and then reads that of each of `toRead`, in one store
- * call. Returns the value that each timer's counter had after the timer's own changes.
- */
-async function raiseAndReadCounters(
-  store: CompanionStore,
+/** Lists the changes that raise the counter of each of `toRaise`, and read that of each of `toRead`. */
+function counterStepsOf(
   toRaise: readonly ClaimedTimer[],
   toRead: readonly ClaimedTimer[],
-  nowMs: number,
-  signal: AbortSignal,
-): Promise<ReadonlyMap<ClaimedTimer, number>> {
-  const steps = [
-    ...toRaise.flatMap((entry) =>
-      counterRaise(entry.stored.id, entry.timer.messageVersion!).map((change) => ({
-        entry,
-        change,
-      }))
-    ),
-    ...toRead.map((entry) => ({ entry, change: counterRead(mainIdOf(entry)) })),
-  ];
-  const values = await store.change(steps.map(({ change }) => change), nowMs, signal);
-  // A raise has several steps, and the map keeps the value of the last.
-  return new Map(steps.map(({ entry }, index) => [entry, values[index]!]));
+): CounterStep[] {
+  const raises = toRaise.flatMap((entry) => {
+    const changes = counterRaise(entry.stored.id, entry.timer.messageVersion!);
+    return changes.map((change) => ({ entry, change }));
+  });
+  const reads = toRead.map((entry) => ({ entry, change: counterRead(mainIdOf(entry)) }));
+  return [...raises, ...reads];
 }
 
 /**

@@ -1,5 +1,5 @@
 /**
- * Tests how a delivery waits for another delivery's claim (`runtime/worker/reruns.ts`), on
+ * Tests how a delivery waits for another delivery's claim (`runtime/worker/claim_waits.ts`), on
  * simulated brokers.
  *
  * A _claim_ is a message's idempotency lock. It expires after its _lease_ unless its owner extends

@@ -1,5 +1,5 @@
 /**
- * Tests how a worker treats a `DependencyError` (`runtime/worker/reruns.ts` and
+ * Tests how a worker treats a `DependencyError` (`runtime/worker/outage_waits.ts` and
  * `runtime/flow/outage_backoff.ts`).
  *
  * During an _outage_, the worker keeps the failed messages and runs them again without using an

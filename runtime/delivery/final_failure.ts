@@ -1,7 +1,7 @@
 /**
  * Reports a message that has failed for good, before it is dead-lettered or dropped.
  *
- * - A handler may have an `onFinalFailure` _hook_. `HandlerSlots` calls the hook as it would call a
+ * - A handler may have an `onFinalFailure` _hook_. `FailureHooks` calls the hook like a
  *   handler, in one of the worker's `concurrency` slots, before the dead letter is built.
  * - A message can also fail without reaching a hook, for example if it cannot be decoded. `Jobs`
  *   must still record that failure, so it registers a listener with `ClientInternals.beforeEnd`.

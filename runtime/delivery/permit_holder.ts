@@ -1,6 +1,7 @@
 /**
  * The interface through which a worker gets permits under `concurrency.shared`. The companion
- * implements it, in `features/companion/limits/`.
+ * implements it, in `features/companion/limits/`. The queues in the option `priority` share permits
+ * through it too (`priority/key_permits.ts`).
  *
  * @module
  */

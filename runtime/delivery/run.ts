@@ -2,7 +2,7 @@
  * The state of a _run_: one pass of a delivery through its plugins and handler, or through its
  * `onFinalFailure` hook. A run lasts until the delivery has an outcome or must wait.
  *
- * `HandlerSlots` creates a `Run` each time, so a delivery can have several in a row. Built-in
+ * `SlotLedger` creates a `Run` each time, so a delivery can have several in a row. Built-in
  * middleware reaches the current one through `ctx["~run"]`.
  *
  * @module

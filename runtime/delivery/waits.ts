@@ -137,7 +137,7 @@ type RoomTotals = Readonly<Record<Room, { count: number; bytes: number }>>;
 export interface Tally extends RoomTotals {
   /** The number of deliveries in each waiting state. */
   readonly inState: Record<WaitState, number>;
-  /** The handler slots in use, which `HandlerSlots` counts. The deliveries of a batch share one. */
+  /** The handler slots in use, which `SlotLedger` counts. The deliveries of a batch share one. */
   busySlots: number;
   /** Counts each delivery's first run, except probes. While it rises, the queue is not stalled. */
   starts: number;

@@ -1,5 +1,5 @@
 /**
- * Chooses what the `Settler` does when a retry copy or a dead letter is too large for the broker.
+ * Chooses what `WriteRecovery` does when a retry copy or a dead letter is too large for the broker.
  *
  * The dead-letter queue must accept messages as large as the work queue does, or the message cannot
  * move there.

@@ -41,7 +41,10 @@ export class SlotLedger {
     this.#parts = parts;
   }
 
-  /** Takes a slot, which must be free. Call `beginRun` next, for each delivery that will use it. */
+  /**
+   * Takes a slot, without checking that one is free: an `onFinalFailure` hook takes one even while
+   * its batch still has another. Call `beginRun` next, for each delivery that will use the slot.
+   */
   take(): void {
     this.#env.tally.busySlots++;
   }

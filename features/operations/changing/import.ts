@@ -17,12 +17,7 @@ import {
   integer,
   plainName,
 } from "../../../internal/util/option_checks.ts";
-import {
-  type ImportedLine,
-  isTruncatedLine,
-  readLine,
-  truncationProblemOf,
-} from "../model/lines.ts";
+import { type ImportedLine, isTruncatedLine, readLine } from "../model/lines.ts";
 import { requireClient } from "../model/client_of.ts";
 import { ParsedMessage } from "../model/message.ts";
 import { checkMaxOption, type QueuePlan } from "../model/plan.ts";
@@ -95,9 +90,11 @@ export async function planImport(
     if (timerReview.isBatchFull) await timerReview.checkBatch();
   }
   const { count } = scan;
-  const { damaged, count: truncatedCount } = fragments;
-  if (damaged) {
-    throw lineError(damaged.lineNumber, truncationProblemOf(damaged.text, bq.internals.limits));
+  const { damagedLine, count: truncatedCount } = fragments;
+  if (damagedLine !== undefined) {
+    // Read the input again up to that line, which throws its parse error. The CLI reports the
+    // position that its reader has reached, so an error thrown from here would name the last line.
+    for await (const _ of readMessages(bq, lines, settings, new Fragments(), damagedLine));
   }
   if (count > 0) {
     notes.add("Repeating this import publishes the same messages again, with the same ids.");
@@ -124,12 +121,17 @@ export async function planImport(
   };
 }
 
-/** Yields the parsed messages in the range of `skip` and `max`, and throws at an invalid line. */
+/**
+ * Yields the parsed messages in the range of `skip` and `max`, and throws at an invalid line.
+ *
+ * @param refusedLine The number of a truncated line that must be reported instead of skipped.
+ */
 async function* readMessages(
   bq: BabelQueue,
   lines: LineReader,
   { queue: target, max = Infinity, skip = 0, signal }: ImportOptions,
   fragments: Fragments = new Fragments(),
+  refusedLine?: number,
 ): AsyncGenerator<TargetedLine> {
   let lineNumber = 0;
   const refuse = (reason: string): never => {
@@ -142,7 +144,8 @@ async function* readMessages(
     const text = rawLine.trim();
     if (text === "") continue;
     fragments.noteLine(lineNumber, text);
-    if (skip > 0) {
+    const isRefused = lineNumber === refusedLine;
+    if (skip > 0 && !isRefused) {
       if (isTruncatedLine(text)) fragments.add(lineNumber, text);
       else skip--;
       continue;
@@ -152,7 +155,7 @@ async function* readMessages(
       line = readLine(text, bq.internals.limits, refuse);
     } catch (error) {
       // A truncated line is never valid JSON, so only a rejected line needs this slow test.
-      if (!isTruncatedLine(text)) throw error;
+      if (isRefused || !isTruncatedLine(text)) throw error;
       fragments.add(lineNumber, text);
       continue;
     }

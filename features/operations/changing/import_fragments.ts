@@ -18,14 +18,14 @@ export class Fragments {
   }
 
   /**
-   * The first unrepeated fragment before the last line. No interrupted write explains it, so the
-   * file is damaged. Undefined if `max` stopped the reading, because a later line may repeat it.
+   * The number of the first unrepeated fragment before the last line. No interrupted write explains
+   * it, so the file is damaged. Undefined if `max` stopped the reading, because a later line may
+   * repeat it.
    */
-  get damaged(): { readonly lineNumber: number; readonly text: string } | undefined {
-    const [first] = this.#unrepeated;
+  get damagedLine(): number | undefined {
+    const [first] = this.#unrepeated.keys();
     if (first === undefined || !this.#isInputComplete) return undefined;
-    const [lineNumber, text] = first;
-    return lineNumber < this.#lastLineNumber ? { lineNumber, text } : undefined;
+    return first < this.#lastLineNumber ? first : undefined;
   }
 
   /** Call it with each line that is not blank, before any `add` of that line. */

@@ -18,6 +18,7 @@ import { simulateFeatures } from "./features/history.ts";
 import { checkingMoves } from "./moves.ts";
 import type { Process } from "./process.ts";
 import { collectUnhandledRejections } from "./unhandled.ts";
+import { withSeededRandomness } from "./seeded_randomness.ts";
 import { Script } from "./script.ts";
 import { createSimulation, type HistoryKind, type Simulation } from "./simulated_broker.ts";
 
@@ -59,7 +60,7 @@ export async function simulate(
   const rejections = await collectUnhandledRejections(() =>
     checkingMoves(
       (move) => log.violation("a delivery moves by its table", move),
-      () => runPhases(simulated, script),
+      () => withSeededRandomness(seed, () => runPhases(simulated, script)),
       (active, state) => observeMove(script.processes, active, state),
     ).catch((error) => logUnexpectedError(simulated, error))
   );

@@ -13,13 +13,12 @@
  * @module
  */
 
-import { createHash } from "node:crypto";
 import type { Delivery } from "@bq/core/transport";
 import { Intake } from "../../../features/companion/fair/intake.ts";
 import { ActiveDelivery } from "../../../runtime/delivery/active_delivery.ts";
-import { Chance } from "../chance.ts";
 import type { History } from "../history.ts";
 import { checkingMoves } from "../moves.ts";
+import { withSeededRandomness } from "../seeded_randomness.ts";
 import { collectUnhandledRejections } from "../unhandled.ts";
 import type { DeliveryRecord } from "./broker.ts";
 import { Client } from "./client.ts";
@@ -198,31 +197,6 @@ async function withIntakeTracking(world: World, run: () => Promise<void>): Promi
 
 function findHeldDelivery({ workers }: World, { headers }: Delivery): DeliveryRecord | undefined {
   return workers.find(({ held }) => held.has(headers))?.held.get(headers);
-}
-
-/**
- * Makes the global sources of randomness deterministic during `run`. Ids decide the order of
- * timers, and the library has no option to inject ids or the jitter of a schedule's tick.
- */
-async function withSeededRandomness(seed: number, run: () => Promise<void>): Promise<void> {
-  const chance = new Chance(-seed);
-  const hex = (digits: number): string =>
-    Math.floor(chance.next() * 16 ** digits).toString(16).padStart(digits, "0");
-  const { random } = Math;
-  Math.random = () => chance.next();
-  crypto.randomUUID = () => `${hex(8)}-${hex(4)}-4${hex(3)}-8${hex(3)}-${hex(6)}${hex(6)}`;
-  // The real `digest` resolves in real time, outside the simulation's control.
-  crypto.subtle.digest = (_name, data) =>
-    Promise.resolve(
-      new Uint8Array(createHash("sha256").update(data as Uint8Array).digest()).buffer,
-    );
-  try {
-    await run();
-  } finally {
-    Reflect.deleteProperty(crypto.subtle, "digest");
-    Math.random = random;
-    Reflect.deleteProperty(crypto, "randomUUID");
-  }
 }
 
 function describeError(error: unknown): string {

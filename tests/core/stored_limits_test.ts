@@ -14,7 +14,7 @@ import { redrive } from "@bq/core/redrive";
 import { type BodyLimits, countValuesAndDepth } from "../../core/limits.ts";
 import { findLimitOfDelivery, findLimitOfRecord } from "../../core/stored_limits.ts";
 import { encodeUtf8 } from "../../core/text.ts";
-import { withMeta } from "../../features/companion/timers/versions.ts";
+import { withMeta } from "../../features/companion/timers/with_meta.ts";
 import { test } from "../fixtures/harness.ts";
 
 const URN = "urn:babel:orders:created";

@@ -37,8 +37,6 @@ import { isTick } from "../ticks/record.ts";
 import type { CounterChange, StoredTimer } from "../store/store.ts";
 import type { Timer } from "./timer.ts";
 
-export { withMeta } from "./with_meta.ts";
-
 const SPARE_ID_PREFIX = "retry ";
 
 /** Returns a body's `meta`. To save time, a body that cannot contain a version is not parsed. */

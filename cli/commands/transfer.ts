@@ -88,8 +88,8 @@ export function addTransfer(program: CommandUnknownOpts, session: Session): void
  * Plans an import of the file at `path`, which errors call `name`.
  *
  * `planImport` expects one JSON value per line, but in the file a value may span lines or share
- * one. The line numbers in its errors can therefore be wrong, so this function tracks the position
- * of the value that was read last, and rethrows with that position.
+ * one. The line number in its errors therefore counts values, so this function rethrows with that
+ * value's position in the file.
  */
 async function planFileImport(
   { io }: Session,
@@ -97,10 +97,10 @@ async function planFileImport(
   { path, name }: { readonly path: string; readonly name: string },
   options: ImportOptions,
 ): Promise<Plan> {
-  let last = { line: 0, nthInLine: 0 };
+  const readValues = (): ReturnType<typeof readJsonValues> =>
+    readJsonValues(io, path, name, bq.internals.limits);
   async function* readLines(): AsyncGenerator<string> {
-    for await (const { line, text } of readJsonValues(io, path, name, bq.internals.limits)) {
-      last = { line, nthInLine: line === last.line ? last.nthInLine + 1 : 1 };
+    for await (const { line, text } of readValues()) {
       const problem = heapProblem(text);
       if (problem) throw new Error(`Cannot import line ${line}: ${problem}. Nothing was sent.`);
       yield text.includes("\n") ? text.replace(/\r?\n/g, " ") : text;
@@ -109,15 +109,31 @@ async function planFileImport(
   try {
     return await planImport(bq, readLines, { ...options, signal: io.signal });
   } catch (cause) {
-    // `planImport` sets `lineProblem` to the reason why it rejected a line.
-    const reason: string | undefined = Object(cause).lineProblem;
+    // `planImport` sets these two if it has rejected a line.
+    const { lineProblem: reason, lineNumber }: { lineProblem?: string; lineNumber: number } =
+      Object(cause);
     if (reason === undefined) throw cause;
-    const position = `${last.nthInLine > 1 ? `value ${last.nthInLine} of ` : ""}line ${last.line}`;
+    const position = await positionOfValue(readValues(), lineNumber);
     // Add a hint if the file is a dump of Laravel's `failed_jobs` table, unless `reason` already
     // mentions that table.
     const isFailedJobsDump = !reason.includes("failed_jobs") &&
-      await holdsFailedJobs(readJsonValues(io, path, name, bq.internals.limits)).catch(() => false);
+      await holdsFailedJobs(readValues()).catch(() => false);
     const hint = isFailedJobsDump ? `; ${FAILED_JOBS_HINT}` : "";
     throw new Error(`Cannot import ${position}: ${reason}${hint}. Nothing was sent.`, { cause });
   }
+}
+
+/** Describes where a file has its value with this number, counted from 1, as in `value 2 of line 7`. */
+async function positionOfValue(
+  values: AsyncIterable<{ readonly line: number }>,
+  valueNumber: number,
+): Promise<string> {
+  let last = { line: 0, nthInLine: 0 };
+  let count = 0;
+  for await (const { line } of values) {
+    last = { line, nthInLine: line === last.line ? last.nthInLine + 1 : 1 };
+    count++;
+    if (count === valueNumber) break;
+  }
+  return `${last.nthInLine > 1 ? `value ${last.nthInLine} of ` : ""}line ${last.line}`;
 }

@@ -124,15 +124,3 @@ crewTest("an export line with thousands of escapes is read as one value", async 
   const copies = valuesIn(assertExitCode(await crew.bq("export copy")));
   assert.deepEqual(copies.map(({ body }) => JSON.parse(body).data), [{ text }]);
 });
-
-crewTest("an import stops reading at a truncated line that is never repeated", async (crew) => {
-  const lines = ['{"queue":"orders","id":"a', '{"queue":"orders","body":"Hello"}'];
-  let lastRead: string | undefined;
-  function* read(): Generator<string> {
-    for (lastRead of lines) yield lastRead;
-  }
-
-  await assert.rejects(planImport(crew.client(), read), /Cannot import line 1: .*not valid JSON/);
-  // The command reports the position of the line that it has read last.
-  assert.equal(lastRead, lines[0]);
-});

@@ -17,7 +17,12 @@ import {
   integer,
   plainName,
 } from "../../../internal/util/option_checks.ts";
-import { type ImportedLine, isTruncatedLine, readLine } from "../model/lines.ts";
+import {
+  type ImportedLine,
+  isTruncatedLine,
+  readLine,
+  truncationProblemOf,
+} from "../model/lines.ts";
 import { requireClient } from "../model/client_of.ts";
 import { ParsedMessage } from "../model/message.ts";
 import { checkMaxOption, type QueuePlan } from "../model/plan.ts";
@@ -90,11 +95,9 @@ export async function planImport(
     if (timerReview.isBatchFull) await timerReview.checkBatch();
   }
   const { count } = scan;
-  const { damagedLine, count: truncatedCount } = fragments;
-  if (damagedLine !== undefined) {
-    // Read the input again up to that line, which throws its parse error. The CLI reports the
-    // position that its reader has reached, so an error thrown from here would name the last line.
-    for await (const _ of readMessages(bq, lines, settings, new Fragments(), damagedLine));
+  const { damaged, count: truncatedCount } = fragments;
+  if (damaged) {
+    throw lineError(damaged.lineNumber, truncationProblemOf(damaged.text, bq.internals.limits));
   }
   if (count > 0) {
     notes.add("Repeating this import publishes the same messages again, with the same ids.");
@@ -121,17 +124,12 @@ export async function planImport(
   };
 }
 
-/**
- * Yields the parsed messages in the range of `skip` and `max`, and throws at an invalid line.
- *
- * @param refusedLine The number of a truncated line that must be reported instead of skipped.
- */
+/** Yields the parsed messages in the range of `skip` and `max`, and throws at an invalid line. */
 async function* readMessages(
   bq: BabelQueue,
   lines: LineReader,
   { queue: target, max = Infinity, skip = 0, signal }: ImportOptions,
   fragments: Fragments = new Fragments(),
-  refusedLine?: number,
 ): AsyncGenerator<TargetedLine> {
   let lineNumber = 0;
   const refuse = (reason: string): never => {
@@ -144,8 +142,7 @@ async function* readMessages(
     const text = rawLine.trim();
     if (text === "") continue;
     fragments.noteLine(lineNumber, text);
-    const isRefused = lineNumber === refusedLine;
-    if (skip > 0 && !isRefused) {
+    if (skip > 0) {
       if (isTruncatedLine(text)) fragments.add(lineNumber, text);
       else skip--;
       continue;
@@ -155,7 +152,7 @@ async function* readMessages(
       line = readLine(text, bq.internals.limits, refuse);
     } catch (error) {
       // A truncated line is never valid JSON, so only a rejected line needs this slow test.
-      if (isRefused || !isTruncatedLine(text)) throw error;
+      if (!isTruncatedLine(text)) throw error;
       fragments.add(lineNumber, text);
       continue;
     }
@@ -191,8 +188,11 @@ function lineError(lineNumber: number, reason: string): BabelQueueError {
     "invalid_envelope",
     `Cannot import line ${lineNumber}: ${reason}`,
   );
-  // The CLI reads `lineProblem`, to report the reason with its own position in the file.
-  return Object.defineProperty(error, "lineProblem", { value: reason });
+  // The CLI reads these, to report the reason with the line's position in its own file.
+  return Object.defineProperties(error, {
+    lineProblem: { value: reason },
+    lineNumber: { value: lineNumber },
+  });
 }
 
 /**

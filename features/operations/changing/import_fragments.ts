@@ -18,14 +18,14 @@ export class Fragments {
   }
 
   /**
-   * The number of the first unrepeated fragment before the last line. No interrupted write explains
-   * it, so the file is damaged. Undefined if `max` stopped the reading, because a later line may
-   * repeat it.
+   * The first unrepeated fragment before the last line. No interrupted write explains it, so the
+   * file is damaged. Undefined if `max` stopped the reading, because a later line may repeat it.
    */
-  get damagedLine(): number | undefined {
-    const [first] = this.#unrepeated.keys();
+  get damaged(): { readonly lineNumber: number; readonly text: string } | undefined {
+    const [first] = this.#unrepeated;
     if (first === undefined || !this.#isInputComplete) return undefined;
-    return first < this.#lastLineNumber ? first : undefined;
+    const [lineNumber, text] = first;
+    return lineNumber < this.#lastLineNumber ? { lineNumber, text } : undefined;
   }
 
   /** Call it with each line that is not blank, before any `add` of that line. */

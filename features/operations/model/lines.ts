@@ -86,22 +86,8 @@ export function readLine(
   limits: Required<BodyLimits>,
   refuse: (reason: string) => never,
 ): ImportedLine {
-  // Parsing needs many times the memory of the text, so limit the number of values first. An
-  // exported body is a single string, and counts as one value.
-  const maxValues = Math.max(limits.maxValues, DEFAULT_LIMITS.maxValues);
-  const valueLimit = { maxValues, maxBytes: Infinity, maxNesting: Infinity };
-  if (text.length > maxValues && findLimitOfRecord(encodeUtf8(text), valueLimit) !== null) {
-    refuse(`the entry has more than ${maxValues} JSON values, which exceeds limits.maxValues`);
-  }
-  let line: unknown;
-  try {
-    line = JSON.parse(text);
-  } catch (error) {
-    const errorIndex = /position (\d+)/.exec(messageOf(error))?.[1];
-    refuse(
-      `the entry is not valid JSON${errorIndex ? ` at column ${Number(errorIndex) + 1}` : ""}`,
-    );
-  }
+  const { value: line, problem } = parseEntry(text, limits);
+  if (problem !== undefined) refuse(problem);
   if (!isObject(line)) return refuse("the entry is not a JSON object");
   const hasEnvelopeField = ["job", "data", "meta"].some((name) => name in line);
   const isExportLine = ("body" in line || "bodyBase64" in line) && !hasEnvelopeField;
@@ -175,6 +161,34 @@ export function readLine(
 function holdsMask(value: unknown): boolean {
   if (typeof value !== "object" || value === null) return value === MASK;
   return Object.values(value).some(holdsMask);
+}
+
+/** Parses a line as JSON. Returns its `value`, or else the `problem`. */
+function parseEntry(
+  text: string,
+  limits: Required<BodyLimits>,
+): { readonly value?: unknown; readonly problem?: string } {
+  // Parsing needs many times the memory of the text, so limit the number of values first. An
+  // exported body is a single string, and counts as one value.
+  const maxValues = Math.max(limits.maxValues, DEFAULT_LIMITS.maxValues);
+  const valueLimit = { maxValues, maxBytes: Infinity, maxNesting: Infinity };
+  if (text.length > maxValues && findLimitOfRecord(encodeUtf8(text), valueLimit) !== null) {
+    return {
+      problem: `the entry has more than ${maxValues} JSON values, which exceeds limits.maxValues`,
+    };
+  }
+  try {
+    return { value: JSON.parse(text) };
+  } catch (error) {
+    const errorIndex = /position (\d+)/.exec(messageOf(error))?.[1];
+    const position = errorIndex ? ` at column ${Number(errorIndex) + 1}` : "";
+    return { problem: `the entry is not valid JSON${position}` };
+  }
+}
+
+/** Says what is wrong with a line for which `isTruncatedLine` is true, and so is never valid JSON. */
+export function truncationProblemOf(text: string, limits: Required<BodyLimits>): string {
+  return parseEntry(text, limits).problem!;
 }
 
 /**

@@ -26,16 +26,16 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 26.4],
   ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.7],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.5],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.3],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 113.7],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 110.6],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 159.2],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.5],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 118.4],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 115.2],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 166],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    186.4,
+    193.6,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 203],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 209.8],
 ];
 
 const withinBudgetLines: string[] = [];

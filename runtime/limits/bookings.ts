@@ -70,7 +70,10 @@ export class Bookings {
     const [first] = deliveries.flatMap((active) => windowsOf(this.#counters, active));
     if (first === undefined) return Promise.resolve(deliveries);
     if (deliveries.every((active) => this.#maySkipLook(active))) {
-      for (const active of deliveries) active.chargePoint = "atUserCode";
+      for (const active of deliveries) {
+        active.chargePoint = "atUserCode";
+        this.#jobLooks.recordLook(active);
+      }
       return Promise.resolve(deliveries);
     }
     return new Promise((resolve) =>

@@ -17,7 +17,7 @@ const MAX_LOOKS = 2;
 
 export class JobLooks {
   readonly #counters: readonly SharedCounter[];
-  /** How often each job has started after only a look. */
+  /** How often each job has started after only a look, or after skipping the look. */
   readonly #lookCounts: WeakMap<ActiveDelivery, number> = new WeakMap();
 
   constructor(counters: readonly SharedCounter[]) {

@@ -247,6 +247,33 @@ test("while bookings fail, nothing starts, the worker backs off, and no attempt 
     assert.deepEqual(fleet.runs.map(({ attempt }) => attempt), [1, 1, 1, 1]);
   }));
 
+test("a job with a cost is deferred only twice while bookings of an ample quota fail", () =>
+  withFleet(async (fleet) => {
+    const { store: healthy } = distantStore(fleet, "built-in", 2);
+    let isDown = false;
+    const store = bookingWith(
+      healthy,
+      (booking) => isDown ? Promise.reject(new Error("down")) : bookOf(healthy)!(booking),
+    );
+    const { bq, seen } = fleet.member({});
+    let startCount = 0;
+    const jobs = new Jobs(bq).handle(URN, () => void startCount++);
+    void bq.run({ rateLimit: { max: 1_000_000, perMs: 60_000, cost: () => 10, store } });
+    await fleet.clock.advance(1_000);
+
+    // The worker learns of the outage when it counts the job, after reading its record. After two
+    // such runs (`MAX_LOOKS`), the job is counted before its run, and so waits without running.
+    isDown = true;
+    await advanceUntilSettled(jobs.publish(URN, {}), fleet.clock);
+    await fleet.clock.advance(10_000);
+    const deferredCount = seen.events.filter(({ type }) => type === "deferred").length;
+    assert.deepEqual({ startCount, deferredCount }, { startCount: 0, deferredCount: 2 });
+
+    isDown = false;
+    await fleet.clock.advance(20_000);
+    assert.equal(startCount, 1);
+  }));
+
 test("a booking that is too late for a short period does not waste a daily quota", () =>
   withFleet(async (fleet) => {
     const { store: punctual } = distantStore(fleet, "built-in", 2);

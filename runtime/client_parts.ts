@@ -20,7 +20,7 @@ import type { ResolvedOptions } from "./api/options.ts";
 import { Router } from "./api/router.ts";
 import type { ScheduleTarget } from "./api/summary.ts";
 import { Connection } from "./connection/connection.ts";
-import { type CompanionSlot, companionSlot } from "./delivery/companion_link.ts";
+import { type CompanionSlot, companionSlot, LINK_VERSION } from "./delivery/companion_link.ts";
 import type { HandlerRunner } from "./delivery/handler.ts";
 import { countQueue, type InspectionDeps } from "./inspect.ts";
 import { Publisher } from "./publish/publisher.ts";
@@ -56,6 +56,7 @@ export function createClientParts(transport: Transport, options: ResolvedOptions
   const connection = new Connection(transport, clock, random, hub);
   const companion = options.companion
     ? companionSlot(options.companion, {
+      linkVersion: LINK_VERSION,
       transport,
       clock,
       closing: connection.closing,

@@ -8,7 +8,11 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { checkOptions, refuseOption, text } from "../../internal/util/option_checks.ts";
 import type { Companion } from "../../runtime/api/options.ts";
-import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
+import {
+  assertLinkVersion,
+  type CompanionHost,
+  LINK_VERSION,
+} from "../../runtime/delivery/companion_link.ts";
 import { Link } from "./link.ts";
 import { MemoryCompanionStore } from "./store/memory_store.ts";
 import type { CompanionStore } from "./store/store.ts";
@@ -47,9 +51,11 @@ export function defineCompanion(store: CompanionStore, options: CompanionOptions
   let attachedClients = 0;
   const jobs: Link["jobs"] = { listeners: new Map(), cancelCount: 0 };
   return {
+    linkVersion: LINK_VERSION,
     attach(client: object): object {
-      attachedClients++;
       const host = client as CompanionHost;
+      assertLinkVersion(host);
+      attachedClients++;
       const stopListening = store.onWarning?.((warning) =>
         host.emit({ level: "warn", type: "warning", ...warning })
       );

@@ -116,6 +116,12 @@ export interface DeadLetterQueueOptions {
  */
 export interface Companion {
   /**
+   * Lets a client refuse a companion of an incompatible release.
+   *
+   * @internal
+   */
+  readonly linkVersion: number;
+  /**
    * Attaches the companion to a client, and returns the link between them. Only a client calls it.
    *
    * @internal

@@ -10,6 +10,7 @@
  */
 
 import type { Clock } from "../../core/clock.ts";
+import { BabelQueueError } from "../../core/errors.ts";
 import { refuseOption } from "../../internal/util/option_checks.ts";
 import type {
   Outgoing,
@@ -28,8 +29,25 @@ import { bookOf, withBook } from "../api/booking.ts";
 import type { RateLimitStore } from "../api/rate_limit_store.ts";
 import type { WorkerLink } from "./worker_link.ts";
 
+/**
+ * Raise this if a release changes `CompanionHost` or `CompanionLink` incompatibly. One process may
+ * load two releases, whose client and companion would otherwise fail only at the first message.
+ */
+export const LINK_VERSION = 1;
+
+/** Refuses a client or a companion from an incompatible release. Each of them checks the other. */
+export function assertLinkVersion({ linkVersion }: { readonly linkVersion: number }): void {
+  if (linkVersion === LINK_VERSION) return;
+  throw new BabelQueueError(
+    "invalid_option",
+    "Cannot use the companion: it comes from another release than the client. " +
+      "Install the same release of every @bq package",
+  );
+}
+
 /** What the companion needs from its client. */
 export interface CompanionHost {
+  readonly linkVersion: number;
   readonly transport: Transport;
   readonly clock: Clock;
   /** Aborted when the client disconnects. */
@@ -126,14 +144,19 @@ export interface CompanionSlot<Link = CompanionLink> {
 /**
  * Attaches a client to the companion in its options. `true` selects the broker's own store.
  *
- * @throws {BabelQueueError} `invalid_option` for `true` if the broker has no such store.
+ * @throws {BabelQueueError} `invalid_option` for `true` if the broker has no such store, or for a
+ *   companion of an incompatible release.
  */
 export function companionSlot(
   companionOption: Companion | true,
   host: CompanionHost,
 ): CompanionSlot {
+  const attach = (companion: Companion): CompanionLink => {
+    assertLinkVersion(companion);
+    return companion.attach(host) as CompanionLink;
+  };
   if (companionOption !== true) {
-    const link = companionOption.attach(host) as CompanionLink;
+    const link = attach(companionOption);
     return { link, ready: Promise.resolve(link) };
   }
   const { name, forCompanion } = host.transport;
@@ -145,9 +168,7 @@ export function companionSlot(
         "redisHttpCompanion(server), sqlCompanion(executor) or memoryCompanion()",
     );
   const slot: CompanionSlot = {
-    ready: companionPromise.then((companion) =>
-      slot.link = (companion as Companion).attach(host) as CompanionLink
-    ),
+    ready: companionPromise.then((companion) => slot.link = attach(companion as Companion)),
   };
   // Avoid an unhandled rejection. Each call that needs the link reports the failure itself.
   slot.ready.catch(() => {});

@@ -9,6 +9,7 @@
 import { PARTS_MEMBER } from "../../core/contract.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { projectionOf } from "../../core/projection.ts";
+import { orUndefined } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
 import { within } from "../../internal/util/trace_context.ts";
 import type { ClientInternals } from "../../runtime/api/internals.ts";
@@ -35,6 +36,7 @@ import {
 import type { PartBuilder, PartOrigin } from "./new_parts.ts";
 import type { Group } from "./part_fields.ts";
 import { isFinal, type JobRecord } from "./record_format.ts";
+import { stringifyValue } from "./record_json.ts";
 import type { Records, VersionedRecord, Write } from "./record_store.ts";
 import type { JobPublishOptions, JobState } from "./types.ts";
 
@@ -74,7 +76,7 @@ export class GroupPublisher {
       throw error;
     };
     const throwWriteError = (error: Error): never => reportAndThrow(toPublishError(error, records));
-    const encryptedParent = await this.#hasEncryptedValues(prepared).catch(reportAndThrow)
+    const encryptedParent = await this.#hasEncryptedValues(prepared, data)
       ? { urn: prepared.urn, queue: prepared.queue }
       : undefined;
     let mustAwaitReplicas = records.link.calls.waitsForReplicas;
@@ -150,12 +152,21 @@ export class GroupPublisher {
     }
   }
 
-  /** Returns true if a `gdpr` plugin has encrypted a value of the parent's message. */
-  async #hasEncryptedValues({ urn, body }: PreparedMessage): Promise<boolean> {
+  /**
+   * Returns true if a `gdpr` plugin has encrypted a value of the parent's message.
+   *
+   * This asks for the schema outside any wrapper of the plugin, which may skip the plugin or give
+   * its provider a context. So an unchanged payload needs no schema, and a changed one counts as
+   * encrypted if the provider fails.
+   */
+  async #hasEncryptedValues({ urn, body }: PreparedMessage, data: unknown): Promise<boolean> {
     for (const encryption of markSupportOf(this.#client.plugins(), urn).encryptions) {
       if (!encryption.encrypts || !encryption.mayKnow(urn)) continue;
-      const markedValues = await encryption.listMarked(urn, decodeData(body));
-      if (markedValues?.length) return true;
+      const sentData = decodeData(body);
+      if (stringifyValue(sentData) === orUndefined(() => stringifyValue(data))) return false;
+      const isMarked = await encryption.listMarked(urn, sentData)
+        .then((markedValues) => Boolean(markedValues?.length), () => true);
+      if (isMarked) return true;
     }
     return false;
   }

@@ -317,6 +317,49 @@ testMarked("the parts of a marked job's part are encrypted too", async (fixture)
   assert.doesNotMatch(await storedText(fixture), /ada@/);
 });
 
+test("publish() with parts needs no schema if a wrapper skips gdpr()", () =>
+  withJobs({}, async ({ bq, jobs }) => {
+    const requestedUrns: string[] = [];
+    const schemaFor = (urn: string): undefined => void requestedUrns.push(urn);
+    bq.use({ ...gdpr({ schemas: { schemaFor }, cipher: aes }), publish: (_, next) => next() });
+
+    await jobs.publish(JOB, { pages: 1 }, { after: [{ message: PAGE, data: {} }] });
+
+    assert.deepEqual(requestedUrns, []);
+  }));
+
+for (
+  const { data, isEncrypted } of [
+    { data: MARKED, isEncrypted: true },
+    { data: {}, isEncrypted: false },
+  ]
+) {
+  const outcome = isEncrypted
+    ? "a marked job's part is encrypted"
+    : "an unmarked job's part is stored in clear";
+  test(`${outcome} if only a wrapper of gdpr() can reach the schemas`, () =>
+    withJobs({}, async (fixture) => {
+      const tenant = new AsyncLocalStorage<string>();
+      const schemaFor = (urn: string): ReturnType<typeof schemas.schemaFor> => {
+        if (tenant.getStore() === undefined) throw new Error("no tenant");
+        return schemas.schemaFor(urn);
+      };
+      const inner = gdpr({ schemas: { schemaFor }, cipher: aes });
+      fixture.bq.use({
+        ...inner,
+        publish: (message, next) => tenant.run("acme", () => inner.publish!(message, next)),
+        handle: (ctx, next) => tenant.run("acme", () => inner.handle!(ctx, next)),
+      });
+      fixture.jobs.handle(PAGE, () => EMAIL).handle(JOB, resultsOfParts);
+      const id = await fixture.jobs.publish(JOB, data, { after: [{ message: PAGE, data: {} }] });
+      void fixture.bq.run();
+      await advanceUntilDone(fixture, id);
+
+      assert.deepEqual(await fixture.jobs.result(id), [EMAIL]);
+      assert.equal((await storedText(fixture)).includes(EMAIL), !isEncrypted);
+    }));
+}
+
 test("a marked job's part is encrypted even if a wrapper skips gdpr() for the part's URN", () =>
   withJobs({}, async (fixture) => {
     const inner = gdpr({ schemas, cipher: cipherOf() });

@@ -40,7 +40,7 @@ export class ProgressBuffer {
   report(value: unknown): "changed" | "repeated" {
     const text = stringifyStored(value);
     const isRepeated = text === this.#latest?.text;
-    const sealed = isRepeated ? this.#latest!.sealed : undefined;
+    const sealed = isRepeated ? this.#latest?.sealed : undefined;
     this.#latest = { value, text, sealed, isStored: false };
     return isRepeated ? "repeated" : "changed";
   }

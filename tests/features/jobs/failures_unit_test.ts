@@ -233,6 +233,15 @@ test("progress that is not valid JSON causes one warning, and the job still succ
     assert.deepEqual(seen.of("warning").map(({ code }) => code), ["progressIgnored"]);
   }));
 
+test("a run whose first progress is undefined gets no warning", () =>
+  withJobs({}, async ({ jobs, run, seen }) => {
+    jobs.handle(JOB, async (_, ctx) => (await ctx.progress(undefined), "ran"));
+    const id = await jobs.publish(JOB, {});
+    await run();
+    assert.equal(await jobs.result(id), "ran");
+    assert.deepEqual(seen.of("warning"), []);
+  }));
+
 test("a cancelled job whose handler ignores its signal is acknowledged at its timeout", () =>
   withJobs({ maxAttempts: 1 }, async ({ jobs, clock, run, seen }) => {
     jobs.handle(JOB, () => new Promise(() => {}), { timeoutMs: 5_000 });

@@ -90,6 +90,11 @@ export class TimerCounts {
     return this.#countTimersAndLine(queue, (names) => this.#countBatched(names, max));
   }
 
+  /** Counts only a queue's line. The count may stop at `max`. */
+  async lineOf(queue: string, max: number): Promise<number> {
+    return totalCount(await this.#countBatched([this.#names.lineOf(queue)], max));
+  }
+
   /** Clears the cache. Called after this client has changed timers for an operator. */
   forget(): void {
     this.#cache.clear();

@@ -88,6 +88,8 @@ const MINUTE_MS = 60_000;
 const MAX_LISTED_KEYS = 5;
 /** The workers' counts are a few seconds old, so a line may exceed a complete count by this factor. */
 const MAX_LINE_GROWTH = 1.1;
+/** Twice what a worker counts of a line. A SQL store would read every row of a longer one. */
+const MAX_LINE_COUNT = 1_000;
 
 /**
  * Lists the workers of each queue. It queries only the companion, so workers without a companion
@@ -164,7 +166,7 @@ async function isLineCut(
       : keys.reduce((sum, { inLine = 0 }) => sum + inLine, othersInLine)
   );
   if (counts.length === 0) return false;
-  const { line } = await (await linkOf(bq)).counts.cheapCountOf(queue);
+  const line = await (await linkOf(bq)).counts.lineOf(queue, MAX_LINE_COUNT);
   return line > MAX_LINE_GROWTH * Math.max(...counts);
 }
 

@@ -25,6 +25,17 @@ const SHARED_CAP = { max: 4, key, shared: { perKey: 2 } };
 /** Counts the reads of a line's head. No other read asks for 500 entries. */
 class CountingStore extends MemoryCompanionStore {
   headReads = 0;
+  /** The `max` of each count, at which a SQL store would stop reading rows. */
+  readonly countLimits: (number | undefined)[] = [];
+
+  override count(
+    name: string,
+    _signal?: AbortSignal,
+    max?: number,
+  ): ReturnType<MemoryCompanionStore["count"]> {
+    this.countLimits.push(max);
+    return super.count(name);
+  }
 
   override list(
     ...args: Parameters<MemoryCompanionStore["list"]>
@@ -155,6 +166,20 @@ test("a key's cap is not blamed for a backlog that waits for a rate limit", asyn
 
   assert.match(status.reason, /Messages wait for the rate limit/);
   assert.doesNotMatch(status.reason, /at its cap/);
+});
+
+test("workers() finds that a line is longer than the workers' count with one bounded count", async () => {
+  await using fleet = new Fleet();
+  await fleet.publish(700, () => "big");
+  fleet.start(SHARED_CAP);
+  await fleet.readAfter(30);
+  fleet.store.countLimits.length = 0;
+
+  const { queues: [queue] } = await workers(fleet.tool);
+
+  assert.equal(queue!.keys![0]!.isLowerBound, true);
+  // The limit is a margin above the 500 entries that a worker counts.
+  assert.deepEqual(fleet.store.countLimits, [1_000]);
 });
 
 test("workers stop reading the line and reporting its key once it is empty", async () => {

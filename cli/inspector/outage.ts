@@ -20,7 +20,7 @@ export function isCompanionOutage(error: unknown): boolean {
 
 /** Returns true if the error is a failed lookup of a job in the outbox. */
 export function isOutboxOutage(error: Error): boolean {
-  return isOutage(error) && error.message.includes(": the outbox cannot be read (");
+  return error.message.includes(": the outbox cannot be read (");
 }
 
 /** An outage during a change. The error page shows `outcome` as its title. */

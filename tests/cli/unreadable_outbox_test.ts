@@ -9,7 +9,7 @@
  * @level short
  */
 
-import { memory, MemoryStore } from "@bq/core";
+import { ConnectionError, memory, MemoryStore } from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
 import { cancelJob } from "@bq/core/operations";
@@ -63,9 +63,17 @@ async function setUp(clock?: ReturnType<typeof fakeClock>): Promise<Fixture> {
 test("the page of a job without a record blames the outbox, and not the broker", async () => {
   const { visit } = await setUp();
   const page = await visit.get("/jobs?id=new");
-  assert.equal(page.status, 503);
+  assert.equal(page.status, 500);
   assert.match(page.text, /<title>The outbox cannot be read/);
   assert.match(visibleText(page), REFUSAL);
+});
+
+test("bq jobs show exits with 1 if the outbox refuses, and with 4 in its outage", async () => {
+  const { outbox, command } = await setUp();
+  assert.match(assertExitCode(await command("show", "new"), 1).stderr, REFUSAL);
+
+  outbox.rowsOfKey = () => Promise.reject(new ConnectionError("no answer"));
+  assertExitCode(await command("show", "new"), 4);
 });
 
 test("a finished job's page shows its state and the outbox's error", async () => {
@@ -92,10 +100,10 @@ for (const id of ["new", "again"]) {
     for (
       const page of [await visit.get(`/cancel?id=${id}`), await visit.post(`/cancel?id=${id}`)]
     ) {
-      assert.match(visibleText(page), /Nothing was changed Cannot cancel the job/);
+      assert.match(visibleText(page), /The outbox cannot be read/);
       assert.match(visibleText(page), REFUSAL);
     }
-    assert.match(assertExitCode(await command("cancel", id, "--yes"), 4).stderr, REFUSAL);
+    assert.match(assertExitCode(await command("cancel", id, "--yes"), 1).stderr, REFUSAL);
     await assert.rejects(cancelJob(visit.bq, id, { outbox }), /the outbox cannot be read/);
 
     repairOutbox();

@@ -156,7 +156,7 @@ export async function listJobs(
  *   `allParts` lifts the limit of 50 parts in each list. `skipLargeParts` stops reading finished
  *   parts after a few MiB of results. With `outbox`, a job that waits there is found too.
  * @returns The job, or undefined if it has no record or is hidden.
- * @throws {BabelQueueError} `connection` if the job has no record, and the outbox cannot be read.
+ * @throws {Error} if the job has no record, and the outbox cannot be read.
  * @internal Exported for the packages of this library.
  */
 export async function findJob(
@@ -332,8 +332,8 @@ async function readWhileSmall(
  *   checks the job and its parts against `queues`, and returns false. With `outbox`, a job that
  *   waits there is cancelled too.
  * @returns True if the job was known and had not finished.
- * @throws {BabelQueueError} `invalid_option` if an unfinished part is outside `queues`;
- *   `connection` if the job is done, failed or unknown, and the outbox cannot be read.
+ * @throws {BabelQueueError} `invalid_option` if an unfinished part is outside `queues`.
+ * @throws {Error} if the job is done, failed or unknown, and the outbox cannot be read.
  * @internal Exported for the packages of this library.
  */
 export async function cancelJob(

@@ -6,7 +6,7 @@
  */
 
 import { ConnectionError } from "../../../core/errors.ts";
-import { messageOf } from "../../../core/thrown.ts";
+import { codeOf, messageOf } from "../../../core/thrown.ts";
 import { JOB_ROW_QUEUE } from "../../../internal/util/job_row_queue.ts";
 import { type OptionCheck, refuseOption } from "../../../internal/util/option_checks.ts";
 import { withTimeout } from "../../../internal/util/timeouts.ts";
@@ -26,8 +26,8 @@ export const outboxStore: OptionCheck = (name, value) => {
 interface OutboxLookup {
   /** The row for which `jobs.status` reports the job as waiting. */
   readonly row?: StoredRow | undefined;
-  /** Why the outbox could not be read. */
-  readonly error?: ConnectionError;
+  /** Why the outbox could not be read. It is a `ConnectionError` if the outbox did not answer. */
+  readonly error?: Error;
 }
 
 /** Looks for the job `id` in the outbox. It rejects only if the job's record cannot be read. */
@@ -43,14 +43,16 @@ export async function findWaitingRow(
       records.clock,
       undefined,
       async () => await outbox.rowsOfKey?.(JOB_ROW_QUEUE, id) ?? [],
-      () => new Error(`no answer within ${LOOKUP_TIMEOUT_MS} ms`),
+      () => new ConnectionError(`no answer within ${LOOKUP_TIMEOUT_MS} ms`),
     );
   } catch (cause) {
     // The inspector recognizes this error by its text.
     const message = `Cannot look for job '${id}': the outbox cannot be read ` +
       `(${messageOf(cause)}), and a job with this id may be waiting there. Check that the ` +
       "outbox's database is up, and that its table is readable and not locked";
-    return { error: new ConnectionError(message, { cause }) };
+    // A missing table or permission is no outage, so a caller must not wait for it to end.
+    const errorClass = codeOf(cause) === "connection" ? ConnectionError : Error;
+    return { error: new errorClass(message, { cause }) };
   }
   if (stored.length === 0) return {};
   const job = await records.read(id);

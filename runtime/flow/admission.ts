@@ -81,7 +81,9 @@ export class Admission {
     const withinLocalLimits = limits.filterByLocalLimits(admitted, this.#onRefused);
     const freeLocalRoom = limits.keepLocalRoom(withinLocalLimits);
     this.#slotsAwaitingLimit++;
-    void limits.takeFromSharedLimits(withinLocalLimits, this.#onRefused).then((granted) => {
+    const slotsInUse = this.#env.tally.busySlots + this.#slotsAwaitingLimit;
+    const grants = limits.takeFromSharedLimits(withinLocalLimits, this.#onRefused, slotsInUse);
+    void grants.then((granted) => {
       this.#slotsAwaitingLimit--;
       freeLocalRoom();
       this.#startAllowed(granted, batch);

@@ -66,10 +66,11 @@ export class Bookings {
   take(
     deliveries: readonly ActiveDelivery[],
     onRefused: Refuse,
+    slotsInUse: number,
   ): Promise<readonly ActiveDelivery[]> {
     const [first] = deliveries.flatMap((active) => windowsOf(this.#counters, active));
     if (first === undefined) return Promise.resolve(deliveries);
-    if (deliveries.every((active) => this.#maySkipLook(active))) {
+    if (deliveries.every((active) => this.#maySkipLook(active, slotsInUse))) {
       for (const active of deliveries) {
         active.chargePoint = "atUserCode";
         this.#jobLooks.recordLook(active);
@@ -82,11 +83,14 @@ export class Bookings {
   }
 
   /** Returns true for a job that is counted later, and that will very likely fit then. */
-  #maySkipLook(active: ActiveDelivery): boolean {
+  #maySkipLook(active: ActiveDelivery, slotsInUse: number): boolean {
     if (!this.#jobLooks.isCountedLater(active)) return false;
     if (this.#shares?.charges(false).some(({ knownWaitMs }) => knownWaitMs > 0)) return false;
     return this.#chargesOf(active).every((charge) => {
-      const { counter: { store }, name, cost, knownWaitMs } = charge;
+      const { counter: { limit, store, turns }, name, cost, knownWaitMs } = charge;
+      // The jobs in the other slots may be uncounted too. If they could use up the quota, only the
+      // wait for a look keeps the worker from receiving many more than fit.
+      if (turns && !limit.key && cost * slotsInUse > (store.unusedOf(name) ?? 0)) return false;
       // A paused window can be ample, and `knownWaitMs` omits the pause for a cost above 1.
       const isPaused = knownWaitMs > 0 || store.remainingWaitMs(name) > 0;
       return !isPaused && (cost === 0 || isAmple(charge));

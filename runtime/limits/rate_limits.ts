@@ -258,16 +258,19 @@ export class RateLimits {
   /**
    * Takes starts from the shared limits. Returns the deliveries that got one, and those that will
    * be charged later. It never rejects.
+   *
+   * @param slotsInUse The worker's handler slots that are busy or await a grant, with this one.
    */
   async takeFromSharedLimits(
     deliveries: readonly ActiveDelivery[],
     onRefused: Refuse,
+    slotsInUse: number = 1,
   ): Promise<readonly ActiveDelivery[]> {
     this.#lateCharges.applyTo(deliveries);
     const deliveriesToCharge = deliveries.filter((active) =>
       active.chargePoint === "atStart" && !this.#local.isCancelCheck(active)
     );
-    const granted = new Set(await this.#bookings.take(deliveriesToCharge, onRefused));
+    const granted = new Set(await this.#bookings.take(deliveriesToCharge, onRefused, slotsInUse));
     const asked = new Set(deliveriesToCharge);
     return deliveries.filter((active) => granted.has(active) || !asked.has(active));
   }

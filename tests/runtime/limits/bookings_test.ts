@@ -105,6 +105,24 @@ for (const kind of STORE_KINDS) {
     }));
 }
 
+test("a worker with many slots receives few more jobs than an unused quota admits", () =>
+  withFleet(async (fleet) => {
+    const { store } = distantStore(fleet, "built-in", 2);
+    const { bq, seen } = fleet.member({});
+    let startCount = 0;
+    const jobs = new Jobs(bq).handle(URN, () => void startCount++);
+    const publishes = Array.from({ length: 60 }, () => jobs.publish(URN, {}));
+    await advanceUntilSettled(Promise.all(publishes), fleet.clock);
+
+    void bq.run({ concurrency: 50, rateLimit: { max: 100, perMs: DAY_MS, cost: () => 10, store } });
+    await fleet.clock.advance(1_000);
+
+    assert.equal(startCount, 10);
+    // The bound is a budget. A worker that filled its slots would defer the 40 jobs that do not fit.
+    const deferredCount = seen.events.filter(({ type }) => type === "deferred").length;
+    assert.ok(deferredCount <= 10, `${deferredCount} jobs were deferred`);
+  }));
+
 test("jobs under an ample quota wait for the pause of their key without reading their records", () =>
   withFleet(async (fleet) => {
     const { store } = distantStore(fleet, "built-in", 2);

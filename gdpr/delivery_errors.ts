@@ -42,12 +42,12 @@ export function createErrorCleaner(
       // Field names that the schema declares are not personal. Other keys of a value may be.
       (name) => marks.graph.declares(name),
     );
-  const clean = (thrown: unknown): unknown => {
+  const clean = (thrown: unknown, batchValues?: readonly unknown[]): unknown => {
     // An error propagates through every plugin, so skip it if it has just been cleaned. But a
     // middleware may have added to its message since, for any message that shares the error.
     const earlier = lastCleaned?.error === thrown ? lastCleaned : undefined;
-    if (earlier?.message === messageOf(thrown)) return thrown;
-    const personalValues = earlier?.personalValues ?? recall();
+    if (!batchValues && earlier?.message === messageOf(thrown)) return thrown;
+    const personalValues = batchValues ?? earlier?.personalValues ?? recall();
     const [error] = cleanAll([thrown], personalValues);
     lastCleaned = { error, message: messageOf(error), personalValues };
     return error;

@@ -8,11 +8,11 @@ import type { TextEncryption } from "./text_encryption.ts";
 
 /** Redacts one message's personal data from errors. The `gdpr` plugin creates it. */
 export interface ErrorRedactor {
-  /** Returns the error with the message's personal values removed. */
-  (error: unknown): unknown;
+  /** Returns the error with the message's personal values removed, or else all of `batchValues`. */
+  (error: unknown, batchValues?: readonly unknown[]): unknown;
   /** Returns the personal values, so that they can be redacted from the error of a whole batch. */
   values(): readonly unknown[];
-  /** Returns a batch's errors with its `values` removed. A job's redactor is never in a batch. */
+  /** Does the same for several errors of a batch, with one search for its `values`. */
   redactAll?(errors: readonly unknown[], values: readonly unknown[]): unknown[];
   /** Notes that `redactAll` has removed a batch's `values` from an error, to save a search. */
   noteRedacted?(error: unknown, values: readonly unknown[]): void;
@@ -32,14 +32,16 @@ export function createBatchCleaner<Context>(
   knownErrors: readonly unknown[],
 ): (ctx: Context, error: unknown) => unknown {
   const errorRedactors = contexts.flatMap(redactorsOf);
-  const redactAll = errorRedactors[0]?.redactAll;
-  if (redactAll === undefined) return (_, error) => error;
+  const [first] = errorRedactors;
+  if (first === undefined) return (_, error) => error;
   // Redact the values of all messages in one pass. Otherwise, removing one value could break up a
   // similar value, whose remainder would then no longer be found.
   const values = errorRedactors.flatMap((redact) => redact.values());
   const redactedByError = new Map<unknown, unknown>();
-  const addErrors = (errors: readonly unknown[]): void =>
-    redactAll(errors, values).forEach((copy, index) => redactedByError.set(errors[index], copy));
+  const addErrors = (errors: readonly unknown[]): void => {
+    const copies = first.redactAll?.(errors, values) ?? errors.map((error) => first(error, values));
+    copies.forEach((copy, index) => redactedByError.set(errors[index], copy));
+  };
   addErrors([...new Set(knownErrors)]);
   return (ctx, error) => {
     if (!redactedByError.has(error)) addErrors([error]);

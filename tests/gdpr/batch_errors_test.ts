@@ -6,11 +6,12 @@
  * @level quick
  */
 
-import { BabelQueue, memory, type Plugin } from "@bq/core";
+import { BabelQueue, memory, type Middleware, type Plugin } from "@bq/core";
 import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { mapProvider } from "@bq/core/schema";
 import assert from "node:assert/strict";
 import { redactAll } from "../../gdpr/redact.ts";
+import type { MessageContext } from "../../runtime/api/context.ts";
 import { URN } from "../fixtures/client.ts";
 import { test } from "../fixtures/harness.ts";
 
@@ -26,12 +27,14 @@ interface Item {
 async function failBatch(
   handler: (items: readonly Item[]) => void,
   inner?: Plugin,
+  outer?: Middleware,
 ): Promise<Error[]> {
   const errors: Error[] = [];
   const bq = new BabelQueue(memory(), {
     onEvent: (event) => void (event.type === "failed" && errors.push(event.error as Error)),
   });
   const schemas = mapProvider({ [URN]: { properties: { email: { "x-gdpr-sensitive": true } } } });
+  if (outer) bq.use(outer);
   bq.use(gdpr({ schemas, cipher: new AesGcmCipher(new Uint8Array(32)) }));
   if (inner) bq.use(inner);
   bq.handleBatch<Item["data"]>(URN, handler, {
@@ -123,4 +126,25 @@ test("a value that a middleware adds to a redacted error's message is redacted t
   }, annotate);
   assert.equal(sharedErrors.length, EMAILS.length);
   for (const { message } of sharedErrors) assert.match(message, /^down( for \[redacted\])+$/);
+});
+
+test("a redactor without redactAll, as from another copy, still hides the whole batch", async () => {
+  const hideRedactAll: Middleware = (ctx, next) => {
+    const context = ctx as MessageContext;
+    const cleanErrors = context.cleanErrors.bind(context);
+    context.cleanErrors = (redact) =>
+      cleanErrors(Object.assign(redact.bind(undefined), { values: redact.values }));
+    return next();
+  };
+
+  const errors = await failBatch(
+    (items) => items.forEach(({ fail }) => fail(new Error(EMAILS.join()))),
+    undefined,
+    hideRedactAll,
+  );
+
+  assert.deepEqual(
+    errors.map(({ message }) => message),
+    EMAILS.map(() => EMAILS.map(() => "[redacted]").join()),
+  );
 });

@@ -19,7 +19,7 @@ import { type Costs, costsOf, runningAtKills } from "./costs.ts";
 import type { Ledger } from "./ledger.ts";
 import { backlogOf, bookingOf, isDelayed, traceIdOf, type WorkerPlan } from "./plan.ts";
 import { countsCrashes, type SetUp } from "./setups.ts";
-import { COMPANION, killsFromOutside, STORE_KILL, type Trial } from "./trial.ts";
+import { COMPANION, killsFromOutside, OUTBOX_FAULTS, STORE_KILL, type Trial } from "./trial.ts";
 
 /** What is known at the end of a trial. */
 export interface AuditInput {
@@ -65,6 +65,7 @@ const DISCONNECTS: readonly Trial["event"][] = [
   "a restart of the broker",
   "a silent drop",
   STORE_KILL,
+  OUTBOX_FAULTS,
 ];
 
 /**
@@ -100,7 +101,8 @@ function nothingLost(input: AuditInput): Findings {
  */
 function onlyFailuresAreDeadLettered(input: AuditInput): Findings {
   const { plan: { trial, trial: { event, feature }, culprit }, ledger } = input;
-  const hasCulprit = (event === "a killer" && countsCrashes(trial)) || event === "a broken message";
+  const hasCulprit = (event === "a killer" && countsCrashes(trial)) ||
+    event === "a broken message" || event === OUTBOX_FAULTS;
   // Until the circuit has opened, an outage uses attempts.
   const allowedDeadLetters = event === "an outage" && feature === "the breaker"
     ? serialsOf(ledger.of("failed"))
@@ -232,11 +234,12 @@ function isQuorumException(
 }
 
 /**
- * Returns the messages whose first success was out of order. Ignores messages that failed or were
- * delayed, because they are expected to arrive later.
+ * Returns the messages whose first success was out of order. Ignores messages that were delayed, or
+ * retried outside their place, because they are expected to arrive later.
  */
 function lateMessages({ plan: { trial }, ledger }: AuditInput): Late[] {
-  const seen = new Set(serialsOf(ledger.of("failed")));
+  const retriesKeepOrder = trial.event === OUTBOX_FAULTS;
+  const seen = new Set(retriesKeepOrder ? [] : serialsOf(ledger.of("failed")));
   const latest = new Map<string, { n: number; worker: number; atMs: number }>();
   const late: Late[] = [];
   for (const line of ledger.of("done").toSorted((a, b) => a.atMs - b.atMs)) {
@@ -282,7 +285,9 @@ function nothingLeaks({ plan: { trial }, ledger, records }: AuditInput): Finding
   );
   const texts = [
     ...records,
-    ...[...ledger.of("event"), ...ledger.of("span")].map(({ text }) => text),
+    ...[...ledger.of("event"), ...ledger.of("span"), ...ledger.of("delivered")].map(({ text }) =>
+      text
+    ),
   ];
   const isEncrypted = trial.feature === "the plugins together";
   return {

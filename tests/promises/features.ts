@@ -89,6 +89,19 @@ export async function usePlugins(
   store: Redis,
   write: (entry: Entry) => void,
 ): Promise<() => string | undefined> {
+  const spanTraceId = await useTracing(bq, (text, hasFailed) => {
+    if (hasFailed) write({ is: "span", text });
+  });
+  bq.use(encryption());
+  bq.use(idempotent(redisStore(store), { leaseMs: leaseMsOf(trial) }));
+  return spanTraceId;
+}
+
+/** Adds tracing, and reports each ended span. Returns a getter for the active span's trace id. */
+export async function useTracing(
+  bq: BabelQueue,
+  onSpan: (text: string, hasFailed: boolean) => void,
+): Promise<() => string | undefined> {
   const { context, trace } = await import("@opentelemetry/api");
   const { AsyncLocalStorageContextManager } = await import("@opentelemetry/context-async-hooks");
   const { TracerProvider } = await import("@opentelemetry/sdk-trace");
@@ -97,17 +110,14 @@ export async function usePlugins(
   const provider = new TracerProvider({
     spanProcessors: [{
       onStart() {},
-      onEnd({ status, events, attributes }) {
-        if (status.message || events.length > 0) {
-          write({ is: "span", text: JSON.stringify([status, events, attributes]) });
-        }
+      onEnd({ name, status, events, attributes }) {
+        const hasFailed = Boolean(status.message) || events.length > 0;
+        onSpan(JSON.stringify([name, status, events, attributes]), hasFailed);
       },
       forceFlush: () => Promise.resolve(),
       shutdown: () => Promise.resolve(),
     }],
   });
   bq.use(otel({ tracer: provider.getTracer("ledger") }));
-  bq.use(encryption());
-  bq.use(idempotent(redisStore(store), { leaseMs: leaseMsOf(trial) }));
   return () => trace.getActiveSpan()?.spanContext().traceId;
 }

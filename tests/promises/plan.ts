@@ -10,7 +10,7 @@
  */
 
 import type { JobStatus } from "@bq/core/jobs";
-import { COMPANION, type Trial } from "./trial.ts";
+import { COMPANION, OUTBOX_FAULTS, type Trial } from "./trial.ts";
 
 /** The two message types. Most messages have the first. */
 export const URNS = ["urn:babel:ledger:booked", "urn:babel:ledger:cancelled"] as const;
@@ -45,6 +45,7 @@ export type Command =
   | "go"
   | "wait"
   | "without fair"
+  | "die after a send"
   | "pause"
   | "resume"
   | "the killer is fixed"
@@ -77,6 +78,8 @@ export type Entry =
   /** The handler of a schedule's tick has run. */
   | { is: "tick"; dueAtMs: number }
   | { is: "span"; text: string }
+  /** The body of a delivery, and on a second line its headers, as they were on the broker. */
+  | { is: "delivered"; text: string }
   | { is: "stall"; reason: string; sinceMs: number; health: unknown; metric: string | undefined }
   /** A reported stall continues for a new reason. No event is emitted; only `health()` shows it. */
   | { is: "stallChanged"; reason: string }
@@ -105,6 +108,7 @@ const WAITS_FOR_LEASE: readonly Trial["event"][] = [
   "a restart of the broker",
   "a silent drop",
   "handlers that compute",
+  OUTBOX_FAULTS,
 ];
 
 /** Returns a trial's lease, which is short if the trial has to outlast it. */

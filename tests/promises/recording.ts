@@ -41,7 +41,12 @@ export function recordingReceives(transport: Transport, receives: Receive[]): Tr
   });
 }
 
-function withMethod<T extends object, K extends keyof T>(target: T, name: K, method: T[K]): T {
+/** Returns a view of `target` in which one method is replaced. */
+export function withMethod<T extends object, K extends keyof T>(
+  target: T,
+  name: K,
+  method: T[K],
+): T {
   return new Proxy(target, {
     get(_, key): unknown {
       const value: unknown = key === name ? method : Reflect.get(target, key);

@@ -1,5 +1,5 @@
 /**
- * Creates the transport for each _setup_ (a broker in one mode). Only timeouts differ from the
+ * Creates the transport for each _setup_ (a broker in one mode). Few options differ from the
  * defaults. The imports are dynamic, so that a worker process loads only its own broker's client.
  *
  * @module
@@ -8,6 +8,7 @@
 import type { Transport } from "@bq/core/transport";
 import type { KafkaOptions } from "@bq/kafka";
 import { leaseMsOf, SHORT_LEASE_MS, type WorkerPlan } from "./plan.ts";
+import { OUTBOX_FAULTS } from "./trial.ts";
 
 type Place = Pick<WorkerPlan, "trial" | "url" | "queue">;
 
@@ -72,8 +73,10 @@ export function kafkaOptionsOf({ trial, url, queue }: Place): KafkaOptions {
     url,
     order: trial.setUp === "kafka key" ? "key" : "partition",
     groupId: queue,
-    reinjectGroupId: `${queue}-reinject`,
-    retryTiersMs: [100, 300],
+    // Without tiers, a retry keeps its place in the order.
+    ...(trial.event === OUTBOX_FAULTS
+      ? { compression: "gzip" }
+      : { reinjectGroupId: `${queue}-reinject`, retryTiersMs: [100, 300] }),
     sessionTimeoutMs: Math.min(leaseMsOf(trial), 30_000),
     heartbeatIntervalMs: 300,
   };

@@ -74,6 +74,9 @@ export const EVENTS = [
 export const COMPANION = "the companion";
 export const STORE_KILL = "a kill of the store";
 
+/** The event of `outbox_path/`: its processes are killed, and its servers restart. */
+export const OUTBOX_FAULTS = "faults on the outbox's path";
+
 /** The values of a worker's `concurrency`. */
 export const HANDLERS = [1, 10, 200] as const;
 
@@ -112,7 +115,12 @@ export const COST_EVENTS: Readonly<Record<CostEvent, Range>> = {
 export interface Trial {
   readonly setUp: SetUpName;
   readonly feature: Feature | typeof COMPANION;
-  readonly event: typeof EVENTS[number] | CostEvent | "brief pauses" | typeof STORE_KILL;
+  readonly event:
+    | typeof EVENTS[number]
+    | CostEvent
+    | "brief pauses"
+    | typeof STORE_KILL
+    | typeof OUTBOX_FAULTS;
   readonly handlers: Handlers;
 }
 

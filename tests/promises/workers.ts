@@ -31,6 +31,8 @@ const DEFAULT_MAX_CRASHES = 30;
 export interface WorkersOptions {
   /** The supervisor fails the trial after this many crashes. */
   readonly maxCrashes?: number;
+  /** What runs the program. The default is Deno. */
+  readonly platform?: "deno" | "bun";
   /** Further arguments for `deno run`. */
   readonly denoArgs?: readonly string[];
 }
@@ -127,10 +129,11 @@ export class Workers {
   #spawn(extraCommands: readonly Command[] = []): number {
     const number = this.#ledger.spawned++;
     const plan = { ...this.#plan, commands: [...this.#commands, ...extraCommands] };
-    const { denoArgs = [] } = this.#options;
-    const args = ["run", ...PERMISSIONS, ...denoArgs, this.#program, JSON.stringify(plan)];
+    const { platform = "deno", denoArgs = [] } = this.#options;
+    const flags = platform === "deno" ? [...PERMISSIONS, ...denoArgs] : [];
+    const args = ["run", ...flags, this.#program, JSON.stringify(plan)];
     const env = childEnvironment({ NO_COLOR: "1", AWS_EC2_METADATA_DISABLED: "true" });
-    const child = spawn(platformPath("deno")!, args, { cwd: ROOT, env });
+    const child = spawn(platformPath(platform)!, args, { cwd: ROOT, env });
     let stderr = "";
     child.stdin.on("error", () => {});
     child.stderr.setEncoding("utf8").on("data", (text: string) => stderr += text);

@@ -14,8 +14,9 @@ import { Jobs } from "@bq/core/jobs";
 import { Outbox, postgresStore, type SqlOutboxStore } from "@bq/core/outbox";
 import { mapProvider } from "@bq/core/schema";
 import { redis } from "@bq/redis";
-import pg from "pg";
+import type pg from "pg";
 import type { WorkerPlan } from "../plan.ts";
+import { poolOf } from "../postgres.ts";
 
 export const DOCUMENT = "urn:babel:documents:read";
 export const PAGE = "urn:babel:documents:read-page";
@@ -135,10 +136,7 @@ export function createService(
   { url, storeUrl }: Pick<WorkerPlan, "url" | "storeUrl">,
   options: BabelQueueOptions,
 ): Service {
-  const ignoreError = (): void => {};
-  const pool = new pg.Pool({ connectionString: storeUrl, max: 4 })
-    .on("error", ignoreError)
-    .on("connect", (client: pg.PoolClient) => client.on("error", ignoreError));
+  const pool = poolOf(storeUrl);
   const store = postgresStore(pool, { keepPublishedMs: KEEP_MS });
   const bq = new BabelQueue(redis(url, { retryAfterMs: LEASE_MS }), {
     companion: true,

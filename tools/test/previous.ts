@@ -4,7 +4,8 @@
  *
  * The tests run in a temporary clone of that release, with its tools, manual and packages, because
  * they may not work with newer ones. Only the source is replaced. A test file that imports a source
- * file that is gone cannot run, and is listed as skipped.
+ * file or a name that is gone cannot run, and is listed as skipped. It is removed, because the unit
+ * tests load as one module, and would otherwise all fail.
  *
  * @module
  */
@@ -20,6 +21,7 @@ const SOURCE_PATHS: readonly string[] = [...PUBLISHED_FOLDERS, "types.ts"];
 /** The files that stay the release's, because its tests compare the versions in them. */
 const VERSIONED_FILE = /\/(deno|package)\.json$|^cli\/setup\/version\.ts$/;
 const RELATIVE_IMPORT = /\b(?:from|import) "(\.\.?\/[^"]+)";$/gm;
+const NAMED_IMPORT = /^import \{([^}]*)\} from "(\.\.?\/[^"]+)";$/gm;
 
 const { version, commit } = await findLastRelease(
   readFileSync(`${root}CHANGELOG.md`, "utf8"),
@@ -58,13 +60,31 @@ async function listSource(folder: string): Promise<string[]> {
 /** Returns a line for each test file that it has removed. */
 function removeUnloadableTests(gone: ReadonlySet<string>): string[] {
   const unloadable = filesBelow(`${clone}/tests`, "_test.ts").flatMap((path) => {
-    const missing = collectImports(path, new Set()).values().find((other) => gone.has(other));
+    const files = [...collectImports(path, new Set())];
+    const missing = files.find((file) => gone.has(file)) ?? files.flatMap(findMissingNames)[0];
     return missing === undefined ? [] : [{ path, missing }];
   });
   return unloadable.map(({ path, missing }) => {
     rmSync(path);
     return `skipped ${posix.relative(clone, path)}: ${posix.relative(clone, missing)} is gone`;
   });
+}
+
+/** Returns the values that a test or its helper imports from a file that no longer exports them. */
+function findMissingNames(path: string): string[] {
+  if (!path.startsWith(`${clone}/tests/`) || !existsSync(path)) return [];
+  return [...readFileSync(path, "utf8").matchAll(NAMED_IMPORT)].flatMap(([, list, specifier]) => {
+    const source = posix.join(path, "..", specifier!);
+    if (source.startsWith(`${clone}/tests/`) || !existsSync(source)) return [];
+    const text = readFileSync(source, "utf8");
+    const names = list!.split(",").map((item) => item.trim().split(" ")[0]!)
+      .filter((name) => name !== "" && name !== "type");
+    return names.filter((name) => !mayExport(text, name)).map((name) => `${source}#${name}`);
+  });
+}
+
+function mayExport(source: string, name: string): boolean {
+  return new RegExp(`^export (\\*|\\{[^}]*\\b${name}\\b|[\\w *]+ ${name}\\b)`, "m").test(source);
 }
 
 /** Adds a file to `found`, and for a test or its helper, also everything that it imports. */

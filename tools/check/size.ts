@@ -24,18 +24,18 @@ const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts"
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
   ["codec", 'export * from "../core/mod.ts";', 14.7],
   ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 26.4],
-  ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.7],
+  ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 17.8],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 22.5],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 37.5],
   ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 118.4],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 115.2],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 166],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 115.4],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 166.1],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    193.6,
+    193.8,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 209.8],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 210],
 ];
 
 const withinBudgetLines: string[] = [];

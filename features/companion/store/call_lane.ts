@@ -33,8 +33,12 @@ export interface Ticket {
   readonly calledOff?: (() => Error | undefined) | undefined;
 }
 
-export interface Pending<Request, Answer> extends PromiseWithResolvers<Answer>, Ticket {
+// This does not extend `PromiseWithResolvers`, because a user's `lib` may lack that type.
+export interface Pending<Request, Answer> extends Ticket {
   readonly request: Request;
+  readonly promise: Promise<Answer>;
+  readonly resolve: (answer: Answer) => void;
+  readonly reject: (error: unknown) => void;
 }
 
 export interface LaneOptions {

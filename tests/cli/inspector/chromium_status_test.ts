@@ -58,7 +58,7 @@ test(
         const link = page.locator(".workers code a").first();
         const id = await link.innerText();
         await assertAccessible(page);
-        await link.selectText();
+        await withoutLiveUpdates(page, () => link.selectText());
         await page.getByText("while text is selected").waitFor();
         assert.equal(await page.evaluate("getSelection().toString()"), id);
         await link.click();

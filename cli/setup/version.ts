@@ -5,4 +5,4 @@
  */
 
 /** The version in `deno.json`, which all packages share. */
-export const VERSION = "0.21.0";
+export const VERSION = "0.22.0";
